@@ -27,7 +27,7 @@ def _types(module, declarations):
     """Yield each exported type with its property names, or with its values if it is a union of strings."""
     names = re.findall(r"export (?:declare )?(?:class|interface|type) (\w+)", declarations)
     for group in re.findall(r"export (?:type )?\{([^}]*)\}", declarations):
-        names += re.findall(r"(\w+)\s*(?:,|$)", group)
+        names += [name for name in re.findall(r"(\w+)\s*(?:,|$)", group) if not name.isupper()]
     yield from members({name: f"import('{module}').{name}{_ARGUMENTS.get(name, '')}" for name in names}).items()
 
 

@@ -27,11 +27,12 @@ MAX_SCANNED_ROWS: Final = 10_000
 
 
 class Details(NamedTuple):
-    """The details of a job that are not in its row. `payload` is loaded only if the query needs it."""
+    """The details of a job that only some filters need. `payload` is loaded only if the query needs it."""
 
     last_error: str = ""
     worker_id: str = ""
     payload: bytes = b""
+    priority: int = 0
 
 
 _NO_DETAILS: Final = Details()
@@ -73,6 +74,7 @@ def matches(
         and (not query.labels or query.labels.items() <= (labels or {}).items())
         and query.group_id in ("", job.group_id)
         and query.custom_id in ("", job.custom_id)
+        and query.prioritized in (None, details.priority > 0)
         and (not query.search or _matches_search(query, job, details))
         and (not query.worker_id or query.worker_id == unscoped(details.worker_id))
         and _matches_error(query, job, details.last_error)

@@ -26,5 +26,7 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "strict_rate_limits",
     "job_controls",
     "job_history",
+    "parent_ids",
+    "priority_filters",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

@@ -1,6 +1,8 @@
-// Writes the protobuf schema and its TypeScript types to src/generated/api.ts.
+// Writes the protobuf schema and its TypeScript types to src/generated/api.ts, and the source of the
+// watchdog thread to src/generated/watchdog.ts.
 import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { buildSync } from "esbuild";
 import protobuf from "protobufjs";
 
 const PROTO_ROOT = "../../proto";
@@ -43,3 +45,14 @@ const lines = [
 ];
 mkdirSync("src/generated", { recursive: true });
 writeFileSync("src/generated/api.ts", lines.join("\n"));
+
+// The thread is started from a string, so that it also works in an application that is bundled into one file.
+const [bundle] = buildSync({
+  entryPoints: ["src/worker/watchdog-thread.ts"],
+  bundle: true,
+  minify: true,
+  platform: "node",
+  target: "node20",
+  write: false,
+}).outputFiles;
+writeFileSync("src/generated/watchdog.ts", `export const source: string = ${JSON.stringify(bundle.text)};`);

@@ -1,15 +1,24 @@
+import "./bull-board-version";
 import { BaseAdapter } from "@bull-board/api/dist/queueAdapters/base.js";
 import type * as board from "@bull-board/api/typings/app";
 import { status } from "@grpc/grpc-js";
 import { AnvilError, ignoreNotFound } from "./errors";
 import type { FlowTree } from "./generated/api";
 import { Job, type JobState } from "./job";
+import type { FlowQuery } from "./jobs/flows";
+import { findJob } from "./jobs/lookup";
+import { retryDespiteDuplicate } from "./jobs/retries";
 import { toSchedule } from "./producer/schedulers";
 import type { Queue } from "./queue";
 
 const STATUSES = ["active", "waiting", "waiting-children", "completed", "failed", "delayed"] as const;
-const MINUTE_MS = 60_000;
-const METRICS_HISTORY_MS = 24 * 60 * MINUTE_MS;
+const HTTP_STATUSES: Partial<Record<status, number>> = {
+  [status.INVALID_ARGUMENT]: 400,
+  [status.PERMISSION_DENIED]: 403,
+  [status.ALREADY_EXISTS]: 409,
+  [status.FAILED_PRECONDITION]: 409,
+  [status.RESOURCE_EXHAUSTED]: 429,
+};
 
 /** Bull Board has no cancelled state, so cancelled jobs are shown as failed. */
 function toStates(name: board.JobStatus | board.JobCleanStatus): JobState[] {
@@ -17,7 +26,19 @@ function toStates(name: board.JobStatus | board.JobCleanStatus): JobState[] {
   return STATUSES.filter((state) => state === (name === "wait" ? "waiting" : name));
 }
 
-function toBoardJob(job: Job, parent?: { id: string; queue: string }): board.QueueJob {
+/** Bull Board answers with an error's `statusCode`, and otherwise with 500. */
+function rethrowWithStatus(error: unknown): never {
+  if (error instanceof TypeError) throw Object.assign(error, { statusCode: 400 });
+  if (error instanceof AnvilError) throw Object.assign(error, { statusCode: HTTP_STATUSES[error.code] });
+  throw error;
+}
+
+async function retry(queue: Queue, job: Job, state: string | undefined): Promise<void> {
+  const expected = (await job.getState()) === "cancelled" ? undefined : state === "completed" ? state : "failed";
+  await retryDespiteDuplicate(queue.connection, job.queueName, job.deduplicationId, () => job.retry(expected));
+}
+
+function toBoardJob(queue: Queue, job: Job, parent?: { id: string; queue: string }): board.QueueJob {
   const { id, name, progress, queueName } = job;
   const flowViewFields = { id, name, progress, queueName, queueQualifiedName: queueName, opts: { parent } as object };
   return {
@@ -25,7 +46,7 @@ function toBoardJob(job: Job, parent?: { id: string; queue: string }): board.Que
     // If a job finished without starting, Bull Board would measure its run time from 1970.
     toJSON: () => ({ ...job.toJSON(), processedOn: job.processedOn ?? job.finishedOn }),
     getState: () => job.getState().then((state) => (state === "cancelled" ? "failed" : state)),
-    retry: () => job.retry(),
+    retry: (state) => retry(queue, job, state).catch(rethrowWithStatus),
     promote: () => job.promote(),
     remove: () => job.remove(),
     updateData: (data) => job.updateData(data),
@@ -44,23 +65,24 @@ export class AnvilMQAdapter extends BaseAdapter {
     super("bullmq", options);
   }
 
-  getName = () => `${this.prefix}${this.queue.name}`;
-  getQueueName = () => this.queue.name;
-  getQueueQualifiedName = () => this.queue.name;
+  getName = () => `${this.prefix}${this.queue.brokerName}`;
+  getQueueName = () => this.queue.brokerName;
+  getQueueQualifiedName = () => this.queue.brokerName;
   getStatuses = (): board.Status[] => ["latest", ...STATUSES];
   getJobStatuses = () => [...STATUSES];
   getRedisInfo = async () => null;
   isPaused = () => this.queue.isPaused();
   pause = () => this.queue.pause();
   resume = () => this.queue.resume();
-  empty = () => this.queue.drain();
+  empty = () => this.queue.drain(false, { includeStarted: true });
   promoteAll = () => this.queue.promoteJobs();
-  obliterate = (options?: board.ObliterateOptions) => this.queue.obliterate(options);
+  obliterate = (options?: board.ObliterateOptions) => this.queue.obliterate({ ...options, removeSchedulers: true });
   getJobLogs = async (id: string) => (await this.queue.getJobLogs(id)).logs;
   getGlobalConcurrency = () => this.queue.getGlobalConcurrency();
   setGlobalConcurrency = (concurrency: number) => this.queue.setGlobalConcurrency(concurrency);
   getJobSchedulers = () => this.queue.getJobSchedulers();
-  getJobSchedulersCount = async () => (await this.queue.getJobSchedulers()).length;
+  getJobSchedulersCount = () => this.queue.getJobSchedulersCount();
+  getMetrics = (type: board.MetricsType, start?: number, end?: number) => this.queue.getMetrics(type, start, end);
   removeJobScheduler = (id: string) => this.queue.removeJobScheduler(id);
   override getQueueDefaultJobOptions = () => ({ ...this.queue.defaultJobOptions });
 
@@ -73,20 +95,26 @@ export class AnvilMQAdapter extends BaseAdapter {
   }
 
   async addJob(name: string, data: unknown, options: board.QueueJobOptions): Promise<board.QueueJob> {
-    return toBoardJob(await this.queue.add(name, data, options));
+    return toBoardJob(this.queue, await this.queue.add(name, data, options).catch(rethrowWithStatus));
   }
 
   async getJob(id: string): Promise<board.QueueJob | undefined> {
     const job = await this.queue.getJob(id);
-    if (!job?.parentId) return job && toBoardJob(job);
+    if (!job?.parentId) return job && toBoardJob(this.queue, job);
     // The job can still be shown if its parent is in a queue that the token cannot read.
     const parent = (await this.queue.connection.call("GetJob", { jobId: job.parentId }).catch(() => undefined))?.job;
-    return toBoardJob(job, parent ? { id: parent.jobId, queue: parent.queue } : undefined);
+    return toBoardJob(
+      this.queue,
+      job,
+      parent ? { id: parent.customId || parent.jobId, queue: parent.queue } : undefined,
+    );
   }
 
   async getJobs(statuses: board.JobStatus[], start?: number, end?: number): Promise<board.QueueJob[]> {
     const states = statuses.flatMap(toStates);
-    return states.length ? (await this.queue.getJobs(states, start, end)).map((job) => toBoardJob(job)) : [];
+    return states.length
+      ? (await this.queue.getJobs(states, start, end)).map((job) => toBoardJob(this.queue, job))
+      : [];
   }
 
   async getJobCounts(): Promise<board.JobCounts> {
@@ -99,35 +127,13 @@ export class AnvilMQAdapter extends BaseAdapter {
   }
 
   override async getWorkers(): Promise<board.QueueWorker[]> {
-    const workers = await this.queue.connection.collect(
-      "ListWorkers",
-      { queue: this.queue.name },
-      (page) => page.workers,
-    );
-    return workers.map(({ identity, connectedAtMs }) => ({
-      id: identity?.workerId ?? "",
-      name: identity?.name || null,
-      addr: identity?.pod ?? "",
-      age: Math.floor((Date.now() - connectedAtMs) / 1000),
-    }));
-  }
-
-  /** Returns one count per finished minute, newest first. The current minute is `count` minus `prevCount`. */
-  async getMetrics(type: board.MetricsType, start = 0, end = -1): Promise<board.QueueMetrics> {
-    const request = { queue: this.queue.name, startAtMs: Date.now() - METRICS_HISTORY_MS };
-    const points = (await this.queue.connection.call("GetQueueMetrics", request).catch(ignoreNotFound))?.points ?? [];
-    const [current = 0, ...history] = points.map((point) => point[type]).reverse();
-    const prevCount = history.reduce((total, count) => total + count, 0);
-    return {
-      meta: { count: prevCount + current, prevCount, prevTS: points.at(-1)?.atMs ?? 0 },
-      data: history.slice(start, end < 0 ? undefined : end + 1),
-      count: history.length,
-    };
+    const workers = await this.queue.getWorkers();
+    return workers.map(({ id = "", name, addr = "", age }) => ({ id, name: name || null, addr, age: Number(age) }));
   }
 
   async runJobSchedulerNow(id: string): Promise<board.QueueJob | "not-found"> {
     const job = await this.queue.triggerJobScheduler(id);
-    return job ? toBoardJob(job) : "not-found";
+    return job ? toBoardJob(this.queue, job) : "not-found";
   }
 
   async updateJobScheduler(
@@ -136,7 +142,7 @@ export class AnvilMQAdapter extends BaseAdapter {
   ): Promise<board.JobSchedulerUpdateResult> {
     const { connection } = this.queue;
     const spec = (await connection.call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler?.spec;
-    if (spec?.job?.queue !== this.queue.name) return "not-found";
+    if (spec?.job?.queue !== this.queue.brokerName) return "not-found";
     try {
       // Keep the settings that Bull Board's form does not show.
       const { startAtMs, jitterMs, offsetMs = 0 } = spec.schedule ?? {};
@@ -151,14 +157,16 @@ export class AnvilMQAdapter extends BaseAdapter {
 
   /** Returns the part of BullMQ's FlowProducer that the flow view uses. */
   async getFlowProducer() {
-    const { connection } = this.queue;
+    const { queue } = this;
+    const { connection } = queue;
     const toNode = ({ job, children }: FlowTree): object => ({
-      job: job && toBoardJob(new Job(connection, job.jobId, job)),
+      job: job && toBoardJob(queue, new Job(queue, job.jobId, job)),
       children: children.map(toNode),
     });
     return {
-      async getFlow({ id, depth, maxChildren }: { id: string; depth?: number; maxChildren?: number }) {
-        const { root } = await connection.call("GetFlow", { jobId: id, depth, maxChildren });
+      async getFlow({ id, queueName, depth, maxChildren }: FlowQuery) {
+        const jobId = (await findJob(connection, queueName, id))?.jobId ?? id;
+        const { root } = await connection.call("GetFlow", { jobId, depth, maxChildren });
         return root && toNode(root);
       },
     };

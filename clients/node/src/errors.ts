@@ -1,5 +1,6 @@
 import { status } from "@grpc/grpc-js";
-import { FinishReason, type ItemError } from "./generated/api";
+import { FinishReason, type ItemError, type Job, JobState } from "./generated/api";
+import type { Init } from "./transport/codec";
 
 /** The broker's field names that differ from this client's option names. */
 const OPTION_NAMES: Record<string, string> = {
@@ -19,7 +20,14 @@ const OPTION_NAMES: Record<string, string> = {
   "schedule.start_at_ms": "startDate",
   "schedule.end_at_ms": "endDate",
   "rate_limit.window_ms": "duration",
+  "policy.keep_completed": "removeOnComplete.count",
+  "policy.keep_failed": "removeOnFail.count",
   "open.pools[0].queues[0]": "queue name",
+  "open.pools[0].lease_ms": "lockDuration",
+  "open.pools[0].max_stalled": "maxStalledCount",
+  "open.pools[0].rate_limit.window_ms": "limiter.duration",
+  dead_letter_queue: "deadLetterQueue",
+  dead_letter_job: "deadLetterJob",
   ordering_delay_ms: "orderingDelayMs",
   group_concurrency: "groupConcurrency",
   delay_ms: "delay",
@@ -27,6 +35,7 @@ const OPTION_NAMES: Record<string, string> = {
   group_id: "groupId",
   order_key: "orderMs",
   idempotency_key: "idempotencyKey",
+  custom_id: "jobId",
 };
 const FIELD_PATTERN = Object.keys(OPTION_NAMES)
   .join("|")
@@ -61,6 +70,26 @@ export class UnrecoverableError extends Error {
   override name = "UnrecoverableError";
 }
 
+/** Throw this from a processor after `job.moveToDelayed`. */
+export class DelayedError extends Error {
+  override name = "DelayedError";
+}
+
+/** Throw this from a processor after `job.moveToWait`. */
+export class WaitingError extends Error {
+  override name = "WaitingError";
+}
+
+/** Throw this from a processor after `job.moveToWaitingChildren` has returned true. */
+export class WaitingChildrenError extends Error {
+  override name = "WaitingChildrenError";
+}
+
+/** Throw this from a processor after `rateLimit`, to return the job to the queue without using an attempt. */
+export class RateLimitError extends Error {
+  override name = "RateLimitError";
+}
+
 const FINISH_MESSAGES: Partial<Record<FinishReason, string>> = {
   [FinishReason.STALLED]: "the job's lease expired more than maxStalledCount times",
   [FinishReason.ATTEMPT_TIMEOUT]: "the job exceeded its timeout",
@@ -74,6 +103,19 @@ const FINISH_MESSAGES: Partial<Record<FinishReason, string>> = {
 /** Describes a failure that has no error message. */
 export function describeReason(reason: FinishReason): string {
   return FINISH_MESSAGES[reason] ?? "the attempt failed";
+}
+
+/** Returns the error of a job's last failed attempt, or the reason why the broker ended the job. */
+export function describeFailure({ state, finishReason, finishMessage, attempts }: Init<Job>): string {
+  if (state === JobState.COMPLETED) return "";
+  if (finishReason && finishReason !== FinishReason.ATTEMPTS_EXHAUSTED && finishReason !== FinishReason.NON_RETRYABLE) {
+    return finishMessage || describeReason(finishReason);
+  }
+  return attempts?.findLast(({ error }) => error)?.error?.message || finishMessage || "";
+}
+
+export function hasReason(error: unknown, ...reasons: string[]): error is AnvilError {
+  return error instanceof AnvilError && reasons.includes(error.reason);
 }
 
 export function closedError(): AnvilError {

@@ -1,11 +1,24 @@
-export { AnvilError, UnrecoverableError } from "./errors";
+export {
+  AnvilError,
+  DelayedError,
+  RateLimitError,
+  UnrecoverableError,
+  WaitingChildrenError,
+  WaitingError,
+} from "./errors";
 export { FlowProducer, type JobNode } from "./flow-producer";
-export { Job, type JobProgress, type JobState } from "./job";
-export type { BackoffOptions, DeduplicationOptions, JobsOptions } from "./job-options";
+export { Job, type JobState } from "./job";
+export type { BackoffOptions, DeduplicationOptions, JobsOptions, KeepJobs } from "./job-options";
+export type { JobProgress, RetryOptions } from "./jobs/base";
+export type { FlowQuery } from "./jobs/flows";
 export type { FlowJob, FlowJobOptions } from "./producer/flow-nodes";
 export type { JobScheduler, JobTemplate, RepeatOptions } from "./producer/schedulers";
-export { Queue, type QueueOptions, type QueueSettings } from "./queue";
+export { type JobType, Queue, type QueueOptions } from "./queue";
 export { type QueueEventMap, QueueEvents, type QueueEventsOptions } from "./queue-events";
+export type { QueueSettings, RetryJobsOptions } from "./queues/base";
+export type { Metrics } from "./queues/getters";
 export type { BaseOptions, ConnectionOptions } from "./transport/settings";
 export type { WaitOptions } from "./wait";
-export { type Processor, Worker, type WorkerEvents, type WorkerOptions } from "./worker/worker";
+export type { BackoffStrategy } from "./worker/attempt";
+export type { WorkerOptions } from "./worker/options";
+export { type Processor, Worker, type WorkerEvents } from "./worker/worker";

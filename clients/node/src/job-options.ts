@@ -1,4 +1,4 @@
-import { BackoffKind, DeduplicationMode, type JobSpec } from "./generated/api";
+import { BackoffKind, ChildFailurePolicy, DeduplicationMode, type JobPolicy, type JobSpec } from "./generated/api";
 import { encodePayload } from "./payloads";
 import type { Init } from "./transport/codec";
 import {
@@ -7,17 +7,18 @@ import {
   check,
   date,
   delayMs,
+  duration,
   integer,
   milliseconds,
-  oneOf,
   shape,
   text,
   textMap,
 } from "./validation";
 
 export interface BackoffOptions {
-  type: "fixed" | "exponential";
-  delay: number;
+  /** Any other name is passed to the worker's `settings.backoffStrategy`, which computes each delay. */
+  type: "fixed" | "exponential" | (string & {});
+  delay?: number;
   /** The largest fraction by which a delay is randomly shortened, from 0 (the default) to 1. */
   jitter?: number;
   /** Upper limit on the delay. Defaults to seven days, which is also the maximum. */
@@ -35,8 +36,33 @@ export interface DeduplicationOptions {
   keepLastIfActive?: boolean;
 }
 
+/** Limits on the finished jobs to keep. */
+export interface KeepJobs {
+  /** Remove the job this many seconds after it finishes. */
+  age?: number;
+  /** Keep only this many of the queue's newest jobs in the same state, among those that have a count. */
+  count?: number;
+}
+
+/** True removes a finished job immediately, and false keeps it indefinitely. A number is the same as `{ count }`. */
+export type Retention = boolean | number | KeepJobs;
+
+/** The effect of a child's failure on its parent. */
+export interface FailureOptions {
+  /** Fail the parent if this job fails. */
+  failParentOnFailure?: boolean;
+  /** Start the parent as soon as this job fails, without waiting for its other children. */
+  continueParentOnFailure?: boolean;
+  /** Defaults to true. If false, a failure blocks the parent until this job is retried successfully or removed. */
+  ignoreDependencyOnFailure?: boolean;
+}
+
 /** Options for one job. Durations are in milliseconds unless stated. Unset options use the queue's settings. */
-export interface JobsOptions {
+export interface JobsOptions extends FailureOptions {
+  /** The job's ID. While the queue has a job with this ID in any state, adding it again has no effect. */
+  jobId?: string;
+  /** An unfinished job that then waits for this one. */
+  parent?: { id: string; queue: string };
   /** Maximum number of attempts, including the first. Defaults to 3. */
   attempts?: number;
   /** Delay between attempts. A number is a fixed delay. Defaults to exponential backoff from one second. */
@@ -56,10 +82,8 @@ export interface JobsOptions {
   /** Repeating a request with the same key returns the original job. */
   idempotencyKey?: string;
   deduplication?: DeduplicationOptions;
-  /** Remove the completed job immediately, or after `age` seconds. */
-  removeOnComplete?: true | { age: number };
-  /** Remove the failed job immediately, or after `age` seconds. */
-  removeOnFail?: true | { age: number };
+  removeOnComplete?: Retention;
+  removeOnFail?: Retention;
   /** Maximum duration of one attempt. */
   timeout?: number;
   /** Duration of the lease, which the worker renews automatically. Defaults to 30,000. */
@@ -72,27 +96,41 @@ export interface JobsOptions {
 
 export type Spec = Init<JobSpec> & Pick<JobSpec, "queue" | "name" | "data">;
 
-const MAX_BACKOFF_MS = 7 * 86_400_000;
-const USE_KEEP = "To keep a number of jobs, use queue.configure({ keepCompleted, keepFailed })";
+/** The header that names a job's custom backoff strategy. */
+export const BACKOFF_HEADER = "anvilmq-backoff";
+export const MAX_BACKOFF_MS = 7 * 86_400_000;
+const FOREVER = -1;
 
-const checkAge = shape<{ age: number }>({ age: integer(0) }, { required: ["age"], hints: { count: USE_KEEP } });
-const checkRetention: Check = (value, path) => {
-  if (typeof value === "object") checkAge(value, path);
-  else if (value !== true) throw new TypeError(`${path}: must be true or { age: seconds }. ${USE_KEEP}.`);
+const checkAttempts = integer(1, 1000);
+const checkCount = integer(0, 100_000);
+const checkKeep = shape<KeepJobs>({
+  age: check("a non-negative number of seconds", (value) => Number.isFinite(value) && (value as number) >= 0),
+  count: checkCount,
+});
+export const checkRetention: Check = (value, path) => {
+  if (typeof value !== "boolean") (typeof value === "number" ? checkCount : checkKeep)(value, path);
 };
 const checkBackoff = shape<BackoffOptions>(
   {
-    type: oneOf("fixed", "exponential"),
-    delay: integer(0, MAX_BACKOFF_MS),
-    maxDelay: milliseconds,
+    type: text,
+    delay: check(
+      `a number from 0 to ${MAX_BACKOFF_MS}`,
+      (value) => typeof value === "number" && value >= 0 && value <= MAX_BACKOFF_MS,
+    ),
+    maxDelay: duration,
     jitter: check("a number from 0 to 1", (value) => typeof value === "number" && value >= 0 && value <= 1),
   },
-  { required: ["type", "delay"] },
+  { required: ["type"] },
 );
 
 export const JOB_FIELDS: Record<keyof JobsOptions, Check> = {
-  attempts: integer(1, 1000),
-  backoff: (value, path) => (typeof value === "number" ? milliseconds : checkBackoff)(value, path),
+  jobId: text,
+  parent: shape({ id: text, queue: text }, { required: ["id", "queue"] }),
+  failParentOnFailure: boolean,
+  continueParentOnFailure: boolean,
+  ignoreDependencyOnFailure: boolean,
+  attempts: (value, path) => value === 0 || checkAttempts(value, path),
+  backoff: (value, path) => (typeof value === "number" ? duration : checkBackoff)(value, path),
   delay: delayMs,
   runAt: date,
   priority: integer(0, 2 ** 21 - 1),
@@ -113,9 +151,7 @@ export const JOB_FIELDS: Record<keyof JobsOptions, Check> = {
   labels: textMap,
 };
 export const JOB_HINTS = {
-  jobId: "The broker assigns job IDs. To prevent duplicates, use idempotencyKey or deduplication",
   repeat: "Use queue.upsertJobScheduler",
-  parent: "Use FlowProducer",
   group: "Use groupId",
   maxAttempts: "Use attempts",
   removeDependencyOnFailure: "Use ignoreDependencyOnFailure",
@@ -123,7 +159,7 @@ export const JOB_HINTS = {
 export const checkJobOptions = shape<JobsOptions>(JOB_FIELDS, { hints: JOB_HINTS });
 
 export function toTimestamp(value: Date | number | string | undefined): number | undefined {
-  return value === undefined ? undefined : new Date(value).getTime();
+  return value === undefined || value === null ? undefined : new Date(value).getTime();
 }
 
 /** Accepts computed delays, such as `deadline - Date.now()` and `Math.random() * 1000`. */
@@ -134,18 +170,21 @@ export function toDelay(delay: number): number {
 /** Builds the message for a job. The options must have been checked. */
 export function toSpec(queue: string, name: string, data: unknown, options: JobsOptions): Spec {
   text(name, "name");
+  const strategy = customStrategy(options.backoff);
+  const headers = strategy ? { ...options.headers, [BACKOFF_HEADER]: strategy } : options.headers;
   return {
     queue,
     name,
+    customId: options.jobId,
     data: encodePayload(data, "data"),
-    headers: options.headers && { ...options.headers },
+    headers: headers && { ...headers },
     labels: options.labels && { ...options.labels },
     priority: options.priority,
     delayMs: options.delay && toDelay(options.delay),
     runAtMs: toTimestamp(options.runAt),
     lifo: options.lifo,
     groupId: options.groupId,
-    orderKey: options.orderMs,
+    orderKey: options.orderMs ?? undefined,
     idempotencyKey: options.idempotencyKey,
     deduplication: options.deduplication && toDeduplication(options.deduplication),
     policy: toPolicy(options),
@@ -160,30 +199,56 @@ function toPolicy(options: JobsOptions): Spec["policy"] {
   const { attempts, backoff, lockDuration, timeout, maxStalledCount, removeOnComplete, removeOnFail } = options;
   const firstSet =
     attempts ?? backoff ?? lockDuration ?? timeout ?? maxStalledCount ?? removeOnComplete ?? removeOnFail;
-  if (firstSet === undefined) return undefined;
+  if (firstSet === undefined || firstSet === null) return undefined;
   return {
-    maxAttempts: attempts,
+    maxAttempts: attempts === 0 ? 1 : attempts,
     backoff: typeof backoff === "number" ? toBackoff({ type: "fixed", delay: backoff }) : backoff && toBackoff(backoff),
     leaseMs: lockDuration,
     attemptTimeoutMs: timeout,
     maxStalled: maxStalledCount,
-    retainCompletedMs: toRetentionMs(removeOnComplete),
-    retainFailedMs: toRetentionMs(removeOnFail),
+    ...toRetention(removeOnComplete, removeOnFail),
   };
 }
 
+function customStrategy(backoff: JobsOptions["backoff"]): string | undefined {
+  const type = typeof backoff === "object" ? backoff?.type : undefined;
+  return type === "fixed" || type === "exponential" ? undefined : type;
+}
+
 /** Overrides the broker's default jitter and five-minute cap, so that a backoff means the same as in BullMQ. */
-function toBackoff({ type, delay, jitter = 0, maxDelay = MAX_BACKOFF_MS }: BackoffOptions) {
-  const kind = type === "fixed" ? BackoffKind.FIXED : BackoffKind.EXPONENTIAL;
-  return { kind, delayMs: delay, jitter, maxDelayMs: maxDelay };
+function toBackoff({ type, delay, jitter, maxDelay }: BackoffOptions) {
+  return {
+    kind: type === "exponential" ? BackoffKind.EXPONENTIAL : BackoffKind.FIXED,
+    delayMs: toDelay(delay ?? 0),
+    jitter: jitter ?? 0,
+    maxDelayMs: toDelay(maxDelay ?? MAX_BACKOFF_MS),
+  };
 }
 
-function toRetentionMs(option: JobsOptions["removeOnComplete"]): number | undefined {
-  return option === true ? 0 : option && option.age * 1000;
+export function toRetention(completed: Retention | undefined, failed: Retention | undefined): Init<JobPolicy> {
+  const [retainCompletedMs, keepCompleted] = toAgeAndCount(completed);
+  const [retainFailedMs, keepFailed] = toAgeAndCount(failed);
+  return { retainCompletedMs, keepCompleted, retainFailedMs, keepFailed };
 }
 
-function toDeduplication({ id, ttl, extend = false, replace = false, keepLastIfActive }: DeduplicationOptions) {
-  if (extend !== replace || (replace && keepLastIfActive)) {
+function toAgeAndCount(retention: Retention | undefined): [ageMs?: number, count?: number] {
+  if (retention === undefined || retention === null) return [];
+  if (typeof retention === "boolean") return [retention ? 0 : FOREVER];
+  if (typeof retention === "number") return [FOREVER, retention];
+  return [typeof retention.age === "number" ? toDelay(retention.age * 1000) : FOREVER, retention.count ?? undefined];
+}
+
+export function toFailurePolicy(options: FailureOptions, path: string): ChildFailurePolicy | undefined {
+  const names = ["failParentOnFailure", "continueParentOnFailure", "ignoreDependencyOnFailure"] as const;
+  const enabled = names.filter((name) => options[name]);
+  if (enabled.length > 1) throw new TypeError(`${path}: set only one of ${enabled.join(" and ")}`);
+  if (options.failParentOnFailure) return ChildFailurePolicy.FAIL_PARENT;
+  if (options.continueParentOnFailure) return ChildFailurePolicy.CONTINUE_PARENT;
+  return options.ignoreDependencyOnFailure === false ? ChildFailurePolicy.BLOCK_PARENT : undefined;
+}
+
+function toDeduplication({ id, ttl, extend, replace, keepLastIfActive }: DeduplicationOptions) {
+  if (!extend !== !replace || (replace && keepLastIfActive)) {
     throw new TypeError("deduplication: extend and replace must be set together, and without keepLastIfActive");
   }
   let mode = ttl ? DeduplicationMode.THROTTLE : DeduplicationMode.SIMPLE;

@@ -30,3 +30,8 @@ export function decodeLeniently(bytes?: Buffer, contentType?: string): unknown {
     return bytes?.toString();
   }
 }
+
+/** Shortens text, and replaces the lone surrogates and NUL characters that the broker rejects. */
+export function truncate(text: string, maxLength: number): string {
+  return text.slice(0, maxLength).toWellFormed().replaceAll("\0", "\ufffd");
+}

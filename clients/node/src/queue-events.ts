@@ -1,16 +1,17 @@
-import { EventEmitter } from "node:events";
-import { Deferred, notify, notifyDisconnected } from "./async";
-import { type AnvilError, closedError, describeReason } from "./errors";
-import { type Event, EventKind, JobState, MatchedBy } from "./generated/api";
-import type { JobProgress } from "./job";
-import { decodeLeniently, type Untyped } from "./payloads";
-import { Connection } from "./transport/connection";
-import { type BaseOptions, readSettings } from "./transport/settings";
-import { anything, rejectEvents, shape, text } from "./validation";
+import { notify } from "./async";
+import type { Event } from "./generated/api";
+import type { JobProgress } from "./jobs/base";
+import type { Untyped } from "./payloads";
+import { QueueEventsBase } from "./queues/events";
+import { toBrokerName } from "./queues/names";
+import type { BaseOptions } from "./transport/settings";
+import { anything, boolean, shape, text } from "./validation";
 
 export interface QueueEventsOptions extends BaseOptions {
   /** Resume after this event ID, or use "oldest" for all stored events. By default, only new events are emitted. */
   lastEventId?: string;
+  /** If false, no events are emitted until `run` is called. */
+  autorun?: boolean;
 }
 
 type JobEvent<Details = unknown> = [event: { jobId: string; name: string } & Details, id: string];
@@ -24,15 +25,20 @@ export interface QueueEventMap<Result> {
   "waiting-children": JobEvent;
   active: JobEvent;
   progress: JobEvent<{ data: JobProgress }>;
-  completed: JobEvent<{ returnvalue: Result }>;
+  /** `resultUnavailable` is set if the job has been removed and the broker no longer has its result. */
+  completed: JobEvent<{ returnvalue: Result; resultUnavailable?: true }>;
   /** An attempt failed, and the job will be retried. */
   retrying: JobEvent<{ failedReason: string }>;
   /** The job failed permanently. */
   failed: JobEvent<{ failedReason: string }>;
+  /** The job failed because it used its last attempt. */
+  "retries-exhausted": JobEvent<{ attemptsMade: string }>;
+  /** A job finished, and the queue has no waiting or active job. */
+  drained: [id: string];
   cancelled: JobEvent;
   stalled: JobEvent;
   removed: JobEvent;
-  /** An add matched this job's idempotency key. */
+  /** An add matched this job's ID or idempotency key. */
   duplicated: JobEvent;
   deduplicated: JobEvent;
   paused: [event: object, id: string];
@@ -41,121 +47,32 @@ export interface QueueEventMap<Result> {
   gap: [];
   /** The broker is unreachable. The stream will resume where it stopped. */
   disconnected: [error: Error];
-  /** The stream has stopped because of an error that reconnecting cannot fix. */
+  /** A listener threw, or the stream has stopped because of an error that reconnecting cannot fix. */
   error: [error: Error];
 }
 
-type EventName = keyof QueueEventMap<unknown>;
-
-const KIND_EVENTS: Partial<Record<EventKind, EventName>> = {
-  [EventKind.ADDED]: "added",
-  [EventKind.DUPLICATE]: "duplicated",
-  [EventKind.STARTED]: "active",
-  [EventKind.PROGRESS]: "progress",
-  [EventKind.COMPLETED]: "completed",
-  [EventKind.RETRYING]: "retrying",
-  [EventKind.FAILED]: "failed",
-  [EventKind.CANCELLED]: "cancelled",
-  [EventKind.STALLED]: "stalled",
-  [EventKind.REMOVED]: "removed",
-  [EventKind.QUEUE_PAUSED]: "paused",
-  [EventKind.QUEUE_RESUMED]: "resumed",
-};
-const STATE_EVENTS: Partial<Record<JobState, EventName>> = {
-  [JobState.WAITING]: "waiting",
-  [JobState.DELAYED]: "delayed",
-  [JobState.WAITING_CHILDREN]: "waiting-children",
-};
-const NOT_TRANSITIONS = [EventKind.DUPLICATE, EventKind.REMOVED, EventKind.SCHEDULER_TICKED];
-const EVENT_HINTS = {
-  drained: "Poll queue.getJobCounts",
-  cleaned: "Use the result of queue.clean",
-  "retries-exhausted": "Listen for failed",
-};
-const checkOptions = shape<QueueEventsOptions>({ connection: anything, lastEventId: text });
+const checkOptions = shape<QueueEventsOptions>({
+  connection: anything,
+  prefix: text,
+  lastEventId: text,
+  autorun: boolean,
+});
 
 /** Emits a queue's events from all producers and workers, in the order in which the broker stored them. */
-export class QueueEvents<Result = Untyped> extends EventEmitter<QueueEventMap<Result>> {
-  readonly #connection: Connection;
-  readonly #ready = new Deferred();
-  readonly #running: Promise<void>;
-  #cursor: string | undefined;
+export class QueueEvents<Result = Untyped> extends QueueEventsBase<QueueEventMap<Result>> {
+  readonly name: string;
 
-  constructor(
-    readonly name: string,
-    options: QueueEventsOptions = {},
-  ) {
-    super();
+  constructor(name: string, options: QueueEventsOptions = {}) {
     text(name, "queue name");
     checkOptions(options, "options");
-    rejectEvents(this, EVENT_HINTS);
-    this.#cursor = options.lastEventId;
-    this.#connection = new Connection(readSettings(options.connection));
-    this.#running = this.#connection
-      .keepStreaming(
-        (onOpen) => this.#watch(onOpen),
-        (error) => notifyDisconnected(this, error),
-      )
-      .catch((error) => {
-        this.#ready.reject(error);
-        this.#connection.close();
-        notify(this, "error", error);
-      });
+    super(toBrokerName(name, options.prefix), options.connection, options.lastEventId);
+    this.name = name;
+    if (options.autorun !== false) this.run().catch((error) => notify(this, "error", error));
   }
 
-  /** Resolves once the subscription has started. Every later event is emitted. */
-  waitUntilReady(): Promise<void> {
-    return this.#ready.promise;
-  }
-
-  async close(): Promise<void> {
-    this.#ready.reject(closedError());
-    this.#connection.close();
-    await this.#running;
-  }
-
-  async #watch(onOpen: () => void): Promise<AnvilError> {
-    const stream = this.#connection.stream("WatchEvents", ({ events, cursor, gap }) => {
-      onOpen();
-      this.#ready.resolve();
-      this.#cursor = cursor;
-      if (gap) notify(this, "gap");
-      for (const event of events) {
-        const isDeduplicated = event.kind === EventKind.DUPLICATE && event.matchedBy === MatchedBy.DEDUPLICATION;
-        this.#publish(isDeduplicated ? "deduplicated" : KIND_EVENTS[event.kind], event);
-        if (event.state !== event.previousState && !NOT_TRANSITIONS.includes(event.kind)) {
-          this.#publish(STATE_EVENTS[event.state], event);
-        }
-      }
-    });
-    stream.write({ queues: [this.name], cursor: this.#cursor, includePayload: true });
-    stream.end();
-    return stream.ended;
-  }
-
-  #publish(name: EventName | undefined, event: Event): void {
-    if (!name || !this.listenerCount(name)) return;
-    notify(
-      this,
-      name,
-      event.jobId ? { jobId: event.jobId, name: event.name, ...details(name, event) } : {},
-      event.cursor,
-    );
-  }
-}
-
-function details(name: EventName, event: Event): object {
-  switch (name) {
-    case "completed":
-      return { returnvalue: decodeLeniently(event.result, event.resultContentType) };
-    case "failed":
-    case "retrying":
-      return { failedReason: event.error?.message ?? describeReason(event.finishReason) };
-    case "progress":
-      return { data: JSON.parse(event.progressJson || "null") };
-    case "delayed":
-      return { delay: event.dueAtMs };
-    default:
-      return {};
+  protected publish(name: string, event: Event): void {
+    if (!this.listenerCount(name)) return;
+    const jobId = event.customId || event.jobId;
+    notify(this, name, jobId ? { jobId, name: event.name, ...this.detailsOf(name, event) } : {}, event.cursor);
   }
 }

@@ -1,102 +1,94 @@
 import { randomUUID } from "node:crypto";
 import { status } from "@grpc/grpc-js";
-import { AnvilError, ignoreNotFound } from "./errors";
+import { notify } from "./async";
+import { AnvilError } from "./errors";
 import * as api from "./generated/api";
-import { Job, type JobState, STATE_NAMES, STATES } from "./job";
+import { Job, type JobState, STATE_NAMES, STATES, toStateName } from "./job";
 import { checkJobOptions, type JobsOptions, type Spec, toSpec } from "./job-options";
+import type { JobFields, JobProgress } from "./jobs/base";
 import type { Untyped } from "./payloads";
-import { JobProducer } from "./producer/adds";
+import { type FlowNode, withParent } from "./producer/flow-nodes";
 import {
   fromScheduler,
   type JobScheduler,
   type JobTemplate,
+  POLICIES,
   type RepeatOptions,
   toSchedule,
 } from "./producer/schedulers";
-import { MAX_BATCH_ITEMS } from "./transport/batches";
-import type { Init } from "./transport/codec";
-import { Connection } from "./transport/connection";
-import { type BaseOptions, readSettings } from "./transport/settings";
-import { anything, array, boolean, checkName, integer, milliseconds, oneOf, shape, text } from "./validation";
+import { QueueBase, type RetryJobsOptions } from "./queues/base";
+import { toBrokerName } from "./queues/names";
+import { selectRange } from "./queues/ranges";
+import type { BaseOptions } from "./transport/settings";
+import { anything, array, boolean, checkName, oneOf, shape, text } from "./validation";
 
 export interface QueueOptions extends BaseOptions {
   /** Defaults for the jobs that this object adds. */
   defaultJobOptions?: JobsOptions;
 }
 
-/** Settings that the broker stores. They apply to every client of the queue. */
-export interface QueueSettings {
-  /** Maximum number of completed jobs to keep. */
-  keepCompleted?: number;
-  /** Maximum number of failed and cancelled jobs to keep. */
-  keepFailed?: number;
-  /** A grouped job cannot start until this long after its `orderMs`. */
-  orderingDelayMs?: number;
-  /** Maximum number of active jobs per group. */
-  groupConcurrency?: number;
+/** A state, or one of BullMQ's other names. Jobs that BullMQ calls paused or prioritized are waiting here. */
+export type JobType = JobState | "wait" | "paused" | "prioritized";
+
+/** Events for the calls that are made through this object and its jobs. `QueueEvents` reports those of all clients. */
+export interface QueueListeners<J> {
+  waiting: [job: J];
+  progress: [job: J | string, progress: JobProgress];
+  removed: [job: J | string];
+  paused: [];
+  resumed: [];
+  /** A listener threw. */
+  error: [error: Error];
 }
 
 const USE_CONFIGURE = "Pass it to queue.configure";
-const checkOptions = shape<QueueOptions>(
-  { connection: anything, defaultJobOptions: checkJobOptions },
-  {
-    hints: {
-      prefix: "Include the prefix in the queue name",
-      keepCompleted: USE_CONFIGURE,
-      keepFailed: USE_CONFIGURE,
-      orderingDelayMs: USE_CONFIGURE,
-    },
-  },
+const checkOptions = shape(
+  // NestJS passes the queue's name among the options.
+  { connection: anything, prefix: text, defaultJobOptions: checkJobOptions, name: text },
+  { hints: { keepCompleted: USE_CONFIGURE, keepFailed: USE_CONFIGURE, orderingDelayMs: USE_CONFIGURE } },
 );
-const checkSettings = shape<QueueSettings>({
-  keepCompleted: integer(1),
-  keepFailed: integer(1),
-  orderingDelayMs: milliseconds,
-  groupConcurrency: integer(1),
-});
 const checkTemplate = shape<JobTemplate>({ name: text, data: anything, opts: checkJobOptions });
-const checkState = oneOf(...STATE_NAMES);
+const checkType = oneOf(...STATE_NAMES, "wait", "paused", "prioritized");
+const checkDrain = shape({ includeStarted: boolean });
+const checkObliterate = shape({ force: boolean, removeSchedulers: boolean });
 
-function toState(state: JobState): api.JobState {
-  checkState(state, "state");
-  return STATES[state];
-}
-
-/** Checks a range in which `end` is inclusive and -1 means the last item. */
-function toExclusiveEnd(start: number, end: number): number {
-  integer(0)(start, "start");
-  integer(-1)(end, "end");
-  return end === -1 ? Infinity : end + 1;
-}
-
-function selectRange<T>(ascending: T[], start: number, end: number, asc: boolean): T[] {
-  return (asc ? ascending : ascending.toReversed()).slice(start, toExclusiveEnd(start, end));
+function toStates(type: JobType): JobState[] {
+  checkType(type, "state");
+  if (type === "paused" || type === "prioritized") return [];
+  return [type === "wait" ? "waiting" : type];
 }
 
 /** Adds jobs to one queue, and manages its jobs, settings and schedulers. */
-export class Queue<Data = Untyped, Result = Untyped, Name extends string = string> {
-  /** @internal The Bull Board adapter shares this connection. */
-  readonly connection: Connection;
+export class Queue<Data = Untyped, Result = Untyped, Name extends string = string> extends QueueBase<
+  Job<Data, Result, Name>,
+  QueueListeners<Job<Data, Result, Name>>
+> {
+  readonly name: string;
   readonly defaultJobOptions: JobsOptions | undefined;
-  readonly #producer: JobProducer;
+  readonly #options: QueueOptions;
 
-  constructor(
-    readonly name: string,
-    options: QueueOptions = {},
-  ) {
+  constructor(name: string, options: QueueOptions = {}) {
     checkName(name, "queue name", "new Queue(name, options)");
     checkOptions(options, "options");
+    super(toBrokerName(name, options.prefix), options.connection);
+    this.name = name;
     this.defaultJobOptions = options.defaultJobOptions;
-    this.connection = new Connection(readSettings(options.connection));
-    this.#producer = new JobProducer(this.connection);
+    this.#options = options;
+  }
+
+  /** The options that were passed to the constructor. It is an accessor, so that logging the queue shows no token. */
+  get opts(): QueueOptions {
+    return this.#options;
   }
 
   /** Adds a job, and resolves once the broker has stored it. Concurrent calls are batched and keep their order. */
   async add(name: Name, data: Data, options?: JobsOptions): Promise<Job<Data, Result, Name>> {
     checkName(name, "name", "queue.add(name, data, options)");
-    if (options !== undefined) checkJobOptions(options, "options");
-    const spec = this.#toSpec(name, data, options);
-    return new Job(this.connection, await this.#producer.add(spec), spec);
+    if (options !== undefined && options !== null) checkJobOptions(options, "options");
+    const request = this.#toRequest(name, data, options);
+    const job = this.toJob(await this.addOne(request), "job" in request ? request.job : request);
+    notify(this, "waiting", job);
+    return job;
   }
 
   /**
@@ -106,134 +98,81 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
    */
   async addBulk(jobs: { name: Name; data: Data; opts?: JobsOptions }[]): Promise<Job<Data, Result, Name>[]> {
     array(jobs, "jobs");
-    const specs = jobs.map((job, index) => {
+    const requests = jobs.map((job, index) => {
       checkTemplate(job, `jobs[${index}]`);
-      return this.#toSpec(job.name, job.data, job.opts);
+      return this.#toRequest(job.name, job.data, job.opts);
     });
-    const ids = await this.#producer.addBulk(specs);
-    return specs.map((spec, index) => new Job(this.connection, ids[index] as string, spec));
-  }
-
-  /** Returns the job, or undefined if it is not in this queue. */
-  async getJob(id: string): Promise<Job<Data, Result, Name> | undefined> {
-    text(id, "id");
-    const job = (await this.connection.call("GetJob", { jobId: id }).catch(ignoreNotFound))?.job;
-    return job?.queue === this.name ? new Job(this.connection, id, job) : undefined;
+    const ids = await this.addMany(requests);
+    return requests.map((request, index) => this.toJob(ids[index] as string, "job" in request ? request.job : request));
   }
 
   /** Lists jobs by creation time, newest first unless `asc` is set. `end` is inclusive, and -1 means the last job. */
-  async getJobs(
-    states: JobState | JobState[] = [],
-    start = 0,
-    end = -1,
-    asc = false,
-  ): Promise<Job<Data, Result, Name>[]> {
-    const stop = toExclusiveEnd(start, end);
-    const filter = { queue: this.name, states: [states].flat().map(toState) };
-    const request = { filter, oldestFirst: asc, view: api.JobView.FULL, pageSize: Math.min(stop, MAX_BATCH_ITEMS) };
-    const jobs: Job<Data, Result, Name>[] = [];
-    let position = 0;
-    for await (const page of this.connection.pages("ListJobs", request)) {
-      for (const job of page.jobs) {
-        if (position >= start) jobs.push(new Job(this.connection, job.jobId, job));
-        if (++position >= stop) return jobs;
-      }
-    }
-    return jobs;
+  async getJobs(types: JobType | JobType[] = [], start = 0, end = -1, asc = false): Promise<Job<Data, Result, Name>[]> {
+    const requested = [types].flat();
+    const states = requested.flatMap(toStates).map((state) => STATES[state]);
+    if (requested.length && !states.length) return [];
+    const jobs = await this.list({ filter: { states }, oldestFirst: asc }, start, end);
+    return jobs.map((job) => this.toJob(job.jobId, job));
   }
 
   /** Counts the jobs in the given states, or in every state. Up to 5,000 delayed jobs count as waiting once due. */
-  async getJobCounts<State extends JobState>(...states: State[]): Promise<Record<State, number>> {
-    for (const state of states) checkState(state, "state");
-    const counts = (await this.#describe({ countDueAsWaiting: true }))?.counts;
+  async getJobCounts<State extends JobType = JobState>(...types: State[]): Promise<Record<State, number>> {
+    const requested = (types.length ? types : STATE_NAMES).map((type) => [type, toStates(type)[0]] as const);
+    const counts = (await this.describe({ countDueAsWaiting: true }))?.counts;
     const count = (state: JobState) => counts?.[state === "waiting-children" ? "waitingChildren" : state] ?? 0;
-    const entries = (states.length ? states : STATE_NAMES).map((state) => [state, count(state)]);
-    return Object.fromEntries(entries);
+    return Object.fromEntries(requested.map(([type, state]) => [type, state ? count(state) : 0])) as Record<
+      State,
+      number
+    >;
   }
 
-  /** Returns a range of log lines, as in `getJobs`, and the total number of lines. */
-  async getJobLogs(id: string, start = 0, end = -1, asc = true): Promise<{ logs: string[]; count: number }> {
-    text(id, "id");
-    const lines = await this.connection.collect("ListJobLogs", { jobId: id }, (page) => page.lines);
-    return { logs: selectRange(lines, start, end, asc).map(({ line }) => line), count: lines.length };
+  async getJobCountByTypes(...types: JobType[]): Promise<number> {
+    return Object.values(await this.getJobCounts(...types)).reduce((total, count) => total + count, 0);
   }
 
-  /** Stops deliveries to all workers. Jobs that they already hold can finish. */
-  async pause(): Promise<void> {
-    await this.connection.call("PauseQueue", { queue: this.name });
+  /** Returns a job's state, or "unknown" if it is not in this queue. */
+  async getJobState(id: string): Promise<JobState | "unknown"> {
+    return toStateName((await this.find(id, api.JobView.BASIC))?.state) ?? "unknown";
   }
 
-  async resume(): Promise<void> {
-    await this.connection.call("ResumeQueue", { queue: this.name }).catch(ignoreNotFound);
+  /**
+   * Allows `max` job starts per `duration` milliseconds across all workers. A `max` of 0 removes the limit.
+   *
+   * @param options With `strict`, no period of that length has more starts. Otherwise, an idle queue allows a burst.
+   */
+  async setGlobalRateLimit(max: number, duration: number, options: { strict?: boolean } = {}): Promise<void> {
+    shape({ strict: boolean })(options, "options");
+    await this.limitRate(max, duration, options.strict ?? false);
   }
 
-  async isPaused(): Promise<boolean> {
-    return (await this.#describe())?.config?.paused ?? false;
+  /** Runs the queue's failed jobs again, or its completed ones. It skips those whose deduplication ID is in use. */
+  async retryJobs(options: RetryJobsOptions = {}): Promise<{ skipped: number }> {
+    return { skipped: await this.retryAll(options) };
   }
 
-  /** Changes the given settings and keeps the others. */
-  async configure(settings: QueueSettings): Promise<void> {
-    checkSettings(settings, "settings");
-    const { keepCompleted, keepFailed, ...others } = settings;
-    await this.#update({ maxCompleted: keepCompleted, maxFailed: keepFailed, ...others });
-  }
-
-  /** Limits the number of active jobs across all workers. Use 0 to remove the limit. */
-  async setGlobalConcurrency(concurrency: number): Promise<void> {
-    integer(0)(concurrency, "concurrency");
-    await this.#update({ maxActive: concurrency });
-  }
-
-  async getGlobalConcurrency(): Promise<number | null> {
-    return (await this.#describe())?.config?.maxActive || null;
-  }
-
-  /** Allows `max` job starts per `duration` milliseconds across all workers. A `max` of 0 removes the limit. */
-  async setGlobalRateLimit(max: number, duration: number): Promise<void> {
-    integer(0)(max, "max");
-    milliseconds(duration, "duration");
-    await this.#update({ rateLimit: { max, windowMs: duration } });
-  }
-
-  async getGlobalRateLimit(): Promise<{ max: number; duration: number } | null> {
-    const limit = (await this.#describe())?.config?.rateLimit;
-    return limit?.max ? { max: limit.max, duration: limit.windowMs } : null;
-  }
-
-  /** Ends the delay of every delayed job. */
-  async promoteJobs(): Promise<void> {
-    await this.connection.collect("PromoteJobs", { filter: { queue: this.name } }, () => []).catch(ignoreNotFound);
-  }
-
-  /** Removes the waiting jobs that have never started, and optionally the delayed ones. */
-  async drain(delayed = false): Promise<void> {
+  /**
+   * Removes the waiting jobs, and optionally the delayed ones.
+   *
+   * @param options Jobs that have started before are removed only with `includeStarted`.
+   */
+  async drain(delayed = false, options: { includeStarted?: boolean } = {}): Promise<void> {
     boolean(delayed, "delayed");
-    const request = { queue: this.name, includeDelayed: delayed };
-    await this.connection.collect("DrainQueue", request, () => []).catch(ignoreNotFound);
+    checkDrain(options, "options");
+    const { includeStarted } = options;
+    await this.drainJobs({ includeDelayed: delayed, includeStarted, removeParents: includeStarted });
   }
 
   /** Removes up to `limit` jobs that are older than `grace` milliseconds, and returns their number. 0 means no limit. */
-  async clean(grace: number, limit: number, state: JobState = "completed"): Promise<number> {
-    milliseconds(grace, "grace");
-    integer(0, Number.MAX_SAFE_INTEGER)(limit, "limit");
-    const request = { queue: this.name, states: [toState(state)], olderThanMs: grace, pageToken: "", limit: 0 };
-    const maxJobs = limit || Infinity;
-    let removed = 0;
-    do {
-      request.limit = Math.min(maxJobs - removed, MAX_BATCH_ITEMS);
-      // Resending after a lost response could remove more jobs than the limit allows.
-      const page = await this.connection.callOnce("CleanQueue", request).catch(ignoreNotFound);
-      removed += page?.removedCount ?? 0;
-      request.pageToken = page?.nextPageToken ?? "";
-    } while (request.pageToken && removed < maxJobs);
-    return removed;
+  async clean(grace: number, limit: number, type: JobType = "completed"): Promise<number> {
+    const states = toStates(type).map((state) => STATES[state]);
+    const pages = states.length ? await this.cleanJobs(grace, limit, { states }) : [];
+    return pages.reduce((total, page) => total + page.removedCount, 0);
   }
 
-  /** Removes the queue's jobs and settings, but not its schedulers. Removing active jobs requires `force`. */
-  async obliterate(options: { force?: boolean } = {}): Promise<void> {
-    shape({ force: boolean })(options, "options");
-    const request = { queue: this.name, confirm: this.name, force: options.force };
-    await this.connection.collect("ObliterateQueue", request, () => []).catch(ignoreNotFound);
+  /** Removes the queue's jobs and settings. Active jobs require `force`, and schedulers `removeSchedulers`. */
+  async obliterate(options: { force?: boolean; removeSchedulers?: boolean } = {}): Promise<void> {
+    checkObliterate(options, "options");
+    await this.removeEverything(options.force, options.removeSchedulers);
   }
 
   /** Creates or replaces a scheduler. Its ID must be unique across all of the broker's queues. */
@@ -244,35 +183,34 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
   ): Promise<JobScheduler<Data>> {
     checkTemplate(template, "template");
     const schedule = toSchedule(repeat);
-    const existing = await this.#findScheduler(id);
-    if (existing && existing.spec?.job?.queue !== this.name) {
+    const job = this.#toRequest(template.name ?? id, template.data, template.opts);
+    if ("job" in job) throw new TypeError("template.opts.parent: a scheduled job cannot have a parent");
+    const existing = await this.findScheduler(id);
+    if (existing && existing.spec?.job?.queue !== this.brokerName) {
       const message = `scheduler '${id}' belongs to another queue or flow. Use an ID that is unique across queues`;
       throw new AnvilError({ code: status.ALREADY_EXISTS, reason: "NAME_CONFLICT", message });
     }
-    const spec = { schedule, job: this.#toSpec(template.name ?? id, template.data, template.opts) };
-    const { scheduler } = await this.connection.call("UpsertScheduler", { scheduler: { name: id, spec } });
+    const concurrencyPolicy = repeat.concurrencyPolicy && POLICIES[repeat.concurrencyPolicy];
+    const { scheduler } = await this.storeScheduler(id, { schedule, job, concurrencyPolicy });
     return fromScheduler(scheduler as api.Scheduler);
   }
 
   async getJobScheduler(id: string): Promise<JobScheduler<Data> | undefined> {
-    const scheduler = await this.#findScheduler(id);
-    return scheduler?.spec?.job?.queue === this.name ? fromScheduler(scheduler) : undefined;
+    const scheduler = await this.findScheduler(id);
+    return scheduler?.spec?.job?.queue === this.brokerName ? fromScheduler(scheduler) : undefined;
   }
 
   /** Lists a range of schedulers, as in `getJobs`, sorted by ID. */
   async getJobSchedulers(start = 0, end = -1, asc = true): Promise<JobScheduler<Data>[]> {
-    const schedulers = await this.connection.collect("ListSchedulers", { queue: this.name }, (page) =>
-      page.schedulers.map(fromScheduler),
-    );
-    return selectRange(schedulers, start, end, asc);
+    return selectRange(await this.listSchedulers(), start, end, asc).map(fromScheduler);
   }
 
   /** Runs a scheduler now without changing its schedule. Returns undefined if this queue has no such scheduler. */
   async triggerJobScheduler(id: string): Promise<Job<Data, Result, Name> | undefined> {
-    const spec = (await this.#findScheduler(id))?.spec?.job;
-    if (spec?.queue !== this.name) return undefined;
+    const spec = (await this.findScheduler(id))?.spec?.job;
+    if (spec?.queue !== this.brokerName) return undefined;
     const { jobId } = await this.connection.call("TriggerScheduler", { name: id, runKey: randomUUID() });
-    return new Job(this.connection, jobId, spec);
+    return this.toJob(jobId, spec);
   }
 
   /** Deletes a scheduler and keeps its jobs. Returns whether this queue had the scheduler. */
@@ -282,32 +220,13 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
     return true;
   }
 
-  /** Resolves once the broker responds. Calling this is optional. */
-  async waitUntilReady(): Promise<void> {
-    await this.connection.call("GetServerInfo", {});
+  protected toJob(brokerId: string, fields: JobFields): Job<Data, Result, Name> {
+    return new Job(this, brokerId, fields);
   }
 
-  /** Waits for pending adds, and then disconnects. */
-  async close(): Promise<void> {
-    await this.#producer.close();
-    this.connection.close();
-  }
-
-  #toSpec(name: string, data: unknown, options: JobsOptions = {}): Spec {
-    return toSpec(this.name, name, data, this.defaultJobOptions ? { ...this.defaultJobOptions, ...options } : options);
-  }
-
-  async #describe({ countDueAsWaiting = false } = {}) {
-    return (await this.connection.call("GetQueue", { queue: this.name, countDueAsWaiting }).catch(ignoreNotFound))
-      ?.queue;
-  }
-
-  async #update(config: Init<api.QueueConfig>): Promise<void> {
-    await this.connection.call("UpdateQueue", { queue: this.name, config });
-  }
-
-  async #findScheduler(id: string) {
-    text(id, "id");
-    return (await this.connection.call("GetScheduler", { name: id }).catch(ignoreNotFound))?.scheduler;
+  #toRequest(name: string, data: unknown, ownOptions: JobsOptions | undefined): Spec | FlowNode {
+    const options = this.defaultJobOptions ? { ...this.defaultJobOptions, ...ownOptions } : (ownOptions ?? {});
+    const spec = toSpec(this.brokerName, name, data, options);
+    return options.parent ? withParent(spec, options, "options") : spec;
   }
 }

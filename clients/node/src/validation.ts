@@ -27,12 +27,17 @@ const anyObject = check("an object", isObject);
 
 export const anything: Check = () => {};
 export const array = check("an array", Array.isArray);
+export const callable = check("a function", (value) => typeof value === "function");
 export const boolean = oneOf(true, false);
 export const text = check("a non-empty, well-formed string", (value) => value !== "" && isText(value));
 export const milliseconds = integer(0, Number.MAX_SAFE_INTEGER);
 export const delayMs = check(
   "a number of milliseconds",
   (value) => typeof value === "number" && Number.isSafeInteger(Math.ceil(value)),
+);
+export const duration = check(
+  "a non-negative number of milliseconds",
+  (value) => typeof value === "number" && value >= 0 && Number.isSafeInteger(Math.ceil(value)),
 );
 export const date = check("a date after 1970", (value) => typeof value !== "boolean" && +new Date(value as Date) > 0);
 export const textMap = check(
@@ -44,7 +49,10 @@ export const textMap = check(
       .every(isText),
 );
 
-/** Checks an options object. `hints` gives the replacement for options that only other libraries support. */
+/**
+ * Checks an options object, in which null is the same as unset. `hints` gives the replacement for options that only other
+ * libraries support.
+ */
 export function shape<T>(
   fields: Record<keyof T, Check>,
   { required = [], hints = {} }: { required?: (keyof T & string)[]; hints?: Record<string, string> } = {},
@@ -54,7 +62,7 @@ export function shape<T>(
     anyObject(value, path);
     const options = value as Record<string, unknown>;
     for (const name in options) {
-      if (options[name] === undefined) continue;
+      if (options[name] === undefined || options[name] === null) continue;
       const checkField = checks.get(name);
       if (!checkField) {
         const hint = Object.hasOwn(hints, name) ? hints[name] : `The options are ${[...checks.keys()].join(", ")}`;
@@ -63,9 +71,14 @@ export function shape<T>(
       checkField(options[name], `${path}.${name}`);
     }
     for (const name of required) {
-      if (options[name] === undefined) throw new TypeError(`${path}.${name}: is required`);
+      if (options[name] === undefined || options[name] === null) throw new TypeError(`${path}.${name}: is required`);
     }
   };
+}
+
+/** Returns checks that accept any value for each of these options. */
+export function ignored<Name extends string>(...names: Name[]): Record<Name, Check> {
+  return Object.fromEntries(names.map((name) => [name, anything])) as Record<Name, Check>;
 }
 
 /** Checks a leading name argument. GroupMQ takes an object there, so that mistake gets the correct `usage`. */

@@ -29,18 +29,14 @@ test("logs and schedulers can be read in ranges", async (t) => {
   );
 });
 
-test("unsupported events, setters and arguments are rejected", async (t) => {
-  const { queue, queueName, work } = setup(t);
-  const worker = work(() => {});
+test("unsupported events and arguments are rejected", async (t) => {
+  const { queueName, flows } = setup(t);
   const events: EventEmitter = closeAfter(t, new QueueEvents(queueName));
-  assert.throws(() => (worker as EventEmitter).on("progress", () => {}), /progress: unsupported.*QueueEvents/);
-  assert.throws(() => events.once("drained", () => {}), /drained: unsupported/);
-  assert.throws(() => Object.assign(worker, { concurrency: 5 }), /concurrency: cannot be changed/);
-  const job = await queue.add("job", null);
-  await job.waitUntilFinished();
-  await assert.rejects(job.remove({ removeChildren: false as never }), /options.removeChildren/);
-  await assert.rejects(job.retry("failed" as never), /unsupported argument/);
-  assert.equal(await job.getState(), "completed");
+  assert.throws(() => events.once("cleaned", () => {}), /cleaned: unsupported.*queue.clean/);
+  const { job } = await flows.add({ queueName, name: "parent", children: [{ queueName, name: "child" }] });
+  await assert.rejects(job.remove({ removeChildren: false }), /options.removeChildren/);
+  await assert.rejects(job.retry("waiting" as never), /state: must be one of/);
+  assert.equal(await job.getState(), "waiting-children");
 });
 
 test("GroupMQ's object arguments are rejected with the correct usage", async (t) => {

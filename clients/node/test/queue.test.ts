@@ -28,7 +28,7 @@ test("concurrent adds keep their order, and close waits for them", async (t) => 
 test("an invalid job names its option and does not affect the rest of its batch", async (t) => {
   const { queue } = setup(t);
   const invalid: [object, RegExp][] = [
-    [{ jobId: "1" }, /options.jobId: unsupported.*idempotencyKey/],
+    [{ jobId: 1 }, /options.jobId: must be a non-empty/],
     [{ atempts: 1 }, /options.atempts: unsupported.*attempts/],
     [{ attempts: 5000 }, /options.attempts: must be an integer from 1 to 1000,/],
     [{ lockDuration: 1 }, /Error: lockDuration: /],
@@ -37,8 +37,8 @@ test("an invalid job names its option and does not affect the rest of its batch"
     [{ groupId: "\ud800" }, /options.groupId: must be/],
     [{ orderMs: 5 }, /orderMs.*groupId/],
     [{ runAt: new Date("never") }, /options.runAt: must be a date/],
-    [{ backoff: { type: "custom", delay: 1 } }, /options.backoff.type/],
-    [{ removeOnComplete: 100 }, /keepCompleted/],
+    [{ backoff: { delay: 1 } }, /options.backoff.type/],
+    [{ removeOnComplete: { count: -1 } }, /options.removeOnComplete.count/],
     [{ deduplication: { id: "a", extend: true } }, /extend and replace/],
   ];
   await Promise.all([
@@ -55,7 +55,7 @@ test("constructors reject unsupported options and do not expose the token", (t) 
   assert.throws(() => new Queue("q", { connection: { port: 1 } as object }), /connection.port: unsupported.*url/);
   assert.throws(() => new Queue("q", { connection: "not a URL" }), /connection.url: must be/);
   assert.throws(() => new Queue("q", { connection: { caFile: "ca.pem" } }), /require TLS/);
-  assert.throws(() => new Worker("q", () => {}, { limiter: {} } as object), /setGlobalRateLimit/);
+  assert.throws(() => new Worker("q", () => {}, { limiter: {} } as object), /limiter.max: is required/);
   assert.doesNotMatch(inspect(closeAfter(t, new Queue("q", { connection: { token: "secret" } }))), /secret/);
 });
 

@@ -66,7 +66,7 @@ class AddFlowBulkResponse(_message.Message):
     def __init__(self, flows: _Optional[_Iterable[_Union[AddedFlow, _Mapping]]] = ...) -> None: ...
 
 class AddFlowMergeRequest(_message.Message):
-    __slots__ = ("key", "lease", "children", "call")
+    __slots__ = ("key", "lease", "job_id", "children", "call")
     class KeyTarget(_message.Message):
         __slots__ = ("queue", "name", "idempotency_key")
         QUEUE_FIELD_NUMBER: _ClassVar[int]
@@ -78,13 +78,15 @@ class AddFlowMergeRequest(_message.Message):
         def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., idempotency_key: _Optional[str] = ...) -> None: ...
     KEY_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
     CHILDREN_FIELD_NUMBER: _ClassVar[int]
     CALL_FIELD_NUMBER: _ClassVar[int]
     key: AddFlowMergeRequest.KeyTarget
     lease: _types_pb2.Lease
+    job_id: str
     children: _containers.RepeatedCompositeFieldContainer[_types_pb2.FlowNode]
     call: bool
-    def __init__(self, key: _Optional[_Union[AddFlowMergeRequest.KeyTarget, _Mapping]] = ..., lease: _Optional[_Union[_types_pb2.Lease, _Mapping]] = ..., children: _Optional[_Iterable[_Union[_types_pb2.FlowNode, _Mapping]]] = ..., call: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[_Union[AddFlowMergeRequest.KeyTarget, _Mapping]] = ..., lease: _Optional[_Union[_types_pb2.Lease, _Mapping]] = ..., job_id: _Optional[str] = ..., children: _Optional[_Iterable[_Union[_types_pb2.FlowNode, _Mapping]]] = ..., call: bool = ...) -> None: ...
 
 class AddFlowMergeResponse(_message.Message):
     __slots__ = ("flow_id", "target_job_id", "target_state", "children", "existing")

@@ -7,6 +7,7 @@ import pytest
 from tests.e2e.docs import snippets
 from tests.e2e.node.commands import CLIENT, run
 
+INSTALL = ("npm", "install", "--ignore-scripts", "--prefer-offline", "--no-audit")
 TYPED_PROGRAM = """
 import { Queue, Worker } from "@anvilmq/client";
 
@@ -25,9 +26,9 @@ queue.add("double", { n: 21 }).then(async (job) => {
 def project(tmp_path_factory):
     directory = tmp_path_factory.mktemp("project")
     # Skip the rebuild, because other tests are using the compiled files.
-    archive = run("npm", "pack", "--ignore-scripts", "--pack-destination", directory).strip()
+    client, alias = run("npm", "pack", "--ignore-scripts", "--pack-destination", directory, ".", "./bullmq").split()
     (directory / "package.json").write_text("{}")
-    run("npm", "install", "--ignore-scripts", "--prefer-offline", "--no-audit", f"./{archive}", cwd=directory)
+    run(*INSTALL, f"./{client}", f"bullmq@file:./{alias}", cwd=directory)
     return directory
 
 

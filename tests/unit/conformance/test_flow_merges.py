@@ -6,8 +6,8 @@ import pytest
 
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.attempts import Report
-from anvilmq_broker.domain.messages.common import Done, LeaseRef, Node
-from anvilmq_broker.domain.messages.flows import FlowKey, GetFlow, MergedFlow
+from anvilmq_broker.domain.messages.common import Done, JobRef, LeaseRef, Node
+from anvilmq_broker.domain.messages.flows import FlowKey, GetFlow, MergedFlow, MergeFlow
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.state import AttemptOutcome, ChildFailure, FinishReason, State
 from anvilmq_broker.store import protocol
@@ -15,7 +15,7 @@ from tests.support import bundles
 from tests.support.bundles import NO_BACKOFF, await_children, complete, fail, lease, policy, release
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
-from tests.support.trees import add_flow, merge, node
+from tests.support.trees import add_flow, flat, merge, node
 
 KEY = FlowKey(bundles.QUEUE, "parent", "k")
 
@@ -77,6 +77,21 @@ def test_repeated_merge_is_detected_even_after_completion(store: StoreDriver) ->
     partly = merge(store, node("a"), node("new"), key=KEY)
     assert (rejection_reason(partly), partly.field) == ("FLOW_CHILD_EXISTS", "children[0].key")
     assert partly.metadata["key"] == "a"
+
+
+@rule("5.5")
+def test_active_job_that_is_named_by_its_id_waits_for_the_new_children(store: StoreDriver) -> None:
+    parent = store.add_one(name="parent")
+    running = store.start()
+    merged = store.send(MergeFlow(flat(node("a")), job=parent))
+    assert (merged.target, merged.target_state) == (parent, State.ACTIVE)
+    store.settle(await_children(running))
+    assert store.state(parent) == State.WAITING_CHILDREN
+    store.settle(complete(store.start()))
+    store.settle(complete(store.start()))
+    assert store.state(parent) == State.COMPLETED
+    assert rejection_reason(store.send(MergeFlow(flat(node("b")), job=parent))) == "FLOW_TARGET_TERMINAL"
+    assert rejection_reason(store.send(MergeFlow(flat(node("b")), job=JobRef(99, 1)))) == "JOB_NOT_FOUND"
 
 
 @rule("5.5")

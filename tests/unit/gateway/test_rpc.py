@@ -66,6 +66,8 @@ async def test_server_info_lists_supported_features(harness) -> None:
         "strict_rate_limits",
         "job_controls",
         "job_history",
+        "parent_ids",
+        "priority_filters",
     ]
 
 

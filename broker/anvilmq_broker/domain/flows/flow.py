@@ -162,7 +162,7 @@ def check_target(target: job.Job, command: MergeFlow) -> Rejection | None:
         return rejections.job_state(target, "steps that have a job and are no longer waiting for other steps")
     if target.successor:
         return rejections.job_state(target, "jobs that are not waiting for a deduplication ID")
-    return rejections.flow_target_active(target) if target.state is State.ACTIVE else None
+    return rejections.flow_target_active(target) if target.state is State.ACTIVE and command.job is None else None
 
 
 def on_child_finished(parent: job.Job, child: job.Job, edge: Edge, context: job.Context) -> Step:

@@ -58,7 +58,7 @@ class FlowKey(Value, frozen=True):
 
 
 class MergeFlow(msgspec.Struct, frozen=True, array_like=True, tag=19):
-    """Attach subtrees to an existing job, which is identified by its key or its lease (rule 5.5).
+    """Attach subtrees to an existing job, which is identified by its key, its lease or its ID (rule 5.5).
 
     Returns MergedFlow. In addition to the errors of AddFlows, it rejects with FLOW_TARGET_NOT_FOUND,
     FLOW_TARGET_TERMINAL, FLOW_TARGET_ACTIVE, LEASE_LOST or FLOW_CHILD_EXISTS. Field paths start with "children".
@@ -69,6 +69,7 @@ class MergeFlow(msgspec.Struct, frozen=True, array_like=True, tag=19):
     lease: LeaseRef | None = None
     allowed: list[str] | None = None
     call: bool = False
+    job: JobRef | None = None
 
 
 class MergedFlow(msgspec.Struct, frozen=True, array_like=True, tag=116):

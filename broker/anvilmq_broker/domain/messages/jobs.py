@@ -266,6 +266,7 @@ class JobFilter(Value, frozen=True):
     finished_after_ms: int = 0
     worker_id: str = ""
     custom_id: str = ""
+    prioritized: bool | None = None
 
 
 class ListJobs(msgspec.Struct, frozen=True, array_like=True, tag=52):

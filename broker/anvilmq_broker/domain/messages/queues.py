@@ -97,6 +97,7 @@ class QueueRecord(Value, frozen=True):
     retrying: int = 0
     retrying_is_capped: bool = False
     recent: QueueMetricPoint | None = None
+    prioritized: int = 0
 
 
 class UpdateQueue(msgspec.Struct, frozen=True, array_like=True, tag=800):
@@ -149,6 +150,7 @@ class GetQueue(msgspec.Struct, frozen=True, array_like=True, tag=805):
 
     queue: str
     count_due_as_waiting: bool = False
+    count_prioritized: bool = False
 
 
 class ListQueues(msgspec.Struct, frozen=True, array_like=True, tag=806):

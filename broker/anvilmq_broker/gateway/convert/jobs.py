@@ -52,6 +52,7 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
         error=validate.text(message.error, "filter.error", limits.MAX_REASON_BYTES),
         error_group=validate.text(message.error_group, "filter.error_group", limits.MAX_REASON_BYTES),
         retrying=message.retrying,
+        prioritized=message.prioritized if message.HasField("prioritized") else None,
         finished_after_ms=message.finished_after_at_ms,
         worker_id=validate.name(message.worker_id, "filter.worker_id") if message.worker_id else "",
         custom_id=validate.plain_text(message.custom_id, "filter.custom_id", limits.MAX_KEY_BYTES),

@@ -88,5 +88,6 @@ def queue_message(record: QueueRecord) -> pb.Queue:
         message.totals.added, message.totals.completed, message.totals.failed = record.totals
     if record.recent is not None:
         message.recent.CopyFrom(pb.QueueMetricPoint(**asdict(record.recent)))
+    message.prioritized_count = record.prioritized
     message.retrying_count, message.retrying_count_is_capped = record.retrying, record.retrying_is_capped
     return message

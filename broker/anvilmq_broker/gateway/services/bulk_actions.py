@@ -93,6 +93,7 @@ async def clean_queue(context: Context, call: Call, request: queue_pb.CleanQueue
         _queue_filter(call, request, _parse_states(request.states, _INACTIVE, "states")),
         name=request.name and validate.name(request.name),
         group_id=request.group_id and validate.key(request.group_id, "group_id"),
+        prioritized=request.prioritized if request.HasField("prioritized") else None,
     )
     age_ms = validate.duration(request.older_than_ms, "older_than_ms")
     command = BulkBatch(BulkAction.CLEAN, job_filter, older_than_ms=age_ms, include_ids=request.include_ids)

@@ -115,7 +115,7 @@ def _bulk_error(rejection: Rejection) -> Exception:
 
 async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeRequest) -> pb.AddFlowMergeResponse:
     """Attach subtrees to an existing job."""
-    key = lease = None
+    key = lease = job = None
     match request.WhichOneof("target"):
         case "key":
             key = FlowKey(
@@ -126,14 +126,18 @@ async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeR
             call.caller.require(call.scopes, key.queue)
         case "lease":
             lease = parse_lease(request.lease)
+        case "job_id":
+            job = await jobs.find_ref(context, call, request.job_id)
         case _:
-            raise invalid("key", "is required unless lease is set; one of them must identify the parent job")
+            raise invalid("key", "is required unless lease or job_id is set; one of them must identify the parent job")
     if request.children:
         validate.batch(len(request.children), "children", context.limits.max_flow_nodes)
     if request.call:
         _check_call(request)
     nodes = FlowParser(context, call).read_merge(request)
-    result = await context.submit(MergeFlow(nodes, key, lease, call.allowed, request.call), MergedFlow, call.source)
+    result = await context.submit(
+        MergeFlow(nodes, key, lease, call.allowed, request.call, job=job), MergedFlow, call.source
+    )
     return pb.AddFlowMergeResponse(
         flow_id=format_job_id(result.flow),
         target_job_id=format_job_id(result.target),

@@ -53,8 +53,8 @@ async def list_queues(context: Context, call: Call, request: pb.ListQueuesReques
 
 async def get_queue(context: Context, _call: Call, request: pb.GetQueueRequest) -> pb.GetQueueResponse:
     """Return a queue's settings and job counts."""
-    record = await _find(context, validate.queue(request.queue), count_due_as_waiting=request.count_due_as_waiting)
-    return pb.GetQueueResponse(queue=queue_message(record))
+    query = GetQueue(validate.queue(request.queue), request.count_due_as_waiting, request.count_prioritized)
+    return pb.GetQueueResponse(queue=queue_message((await context.query(query, QueuePage)).queues[0]))
 
 
 async def update_queue(context: Context, call: Call, request: pb.UpdateQueueRequest) -> pb.UpdateQueueResponse:
@@ -142,8 +142,8 @@ async def get_queue_metrics(
     return pb.GetQueueMetricsResponse(points=[pb.QueueMetricPoint(**asdict(point)) for point in result.points])
 
 
-async def _find(context: Context, name: str, *, count_due_as_waiting: bool = False) -> QueueRecord:
-    return (await context.query(GetQueue(name, count_due_as_waiting), QueuePage)).queues[0]
+async def _find(context: Context, name: str) -> QueueRecord:
+    return (await context.query(GetQueue(name), QueuePage)).queues[0]
 
 
 def _authorize_dead_letters(call: Call, command: UpdateQueue | ApplyQueue) -> None:

@@ -198,7 +198,7 @@ def load_candidates(cache: Cache, db: Database, numbers: list[int]) -> list[Cand
 def _to_candidate(cache: Cache, row: Row) -> Candidate:
     (
         number, created, queue_id, name, state, run_at, finished, reason, key, labels, scheduler, flow_id,
-        flow_created_ms, group_id, starts, worker_id, error, started_at, custom_id,
+        flow_created_ms, group_id, starts, worker_id, error, started_at, priority, custom_id,
     ) = row  # fmt: skip
     # A bulk action can see, but never selects, a job whose queue was created by the open transaction.
     queue = cache.queue_names.get(queue_id, "")
@@ -208,8 +208,8 @@ def _to_candidate(cache: Cache, row: Row) -> Candidate:
     return Candidate(
         number, created, queue, name, _STATES[state], run_at, finished or 0, reason or 0, key or "",
         job_rows.unpack_strings(labels), scheduler or "", flow, group_id or "", starts,
-        filters.Details("the attempt failed" if error == "" else error or "", worker_id or ""), started_at or 0,
-        custom_id or "",
+        filters.Details("the attempt failed" if error == "" else error or "", worker_id or "", priority=priority),
+        started_at or 0, custom_id or "",
     )  # fmt: skip
 
 

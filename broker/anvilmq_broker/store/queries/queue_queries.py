@@ -24,6 +24,7 @@ from anvilmq_broker.store.schema import count_key
 MAX_CHECKED_DELAYS: Final = 5_000
 """Maximum number of delayed jobs that one query reads, so that its cost does not grow with the backlog."""
 _MAX_CHECKED_RETRIES: Final = 5_000
+_MAX_COUNTED_PRIORITIZED: Final = 100_000
 
 
 def is_visible(queue_id: int, controls: QueueControls, jobs_in: Callable[[int], int]) -> bool:
@@ -37,6 +38,9 @@ def get_queue(cache: Cache, db: Database, query: GetQueue, now_ms: int) -> Queue
         return rejections.queue_not_found(query.queue)
     records = _records(cache, db, [query.queue], now_ms)
     _adjust_counts(cache, db, records, now_ms, count_due=query.count_due_as_waiting)
+    if query.count_prioritized:
+        (prioritized,) = db.run("count_prioritized_jobs", queue.id, now_ms, _MAX_COUNTED_PRIORITIZED)[0]
+        records = [replace(records[0], prioritized=prioritized)]
     return QueuePage(_with_retrying(cache, db, records) if query.count_due_as_waiting else records)
 
 

@@ -6,7 +6,7 @@ j.id, j.created_ms, j.queue_id, j.name, j.state, DUE_AT, j.finished_at, j.finish
         WHEN j.state IN (WAITING, DELAYED) AND j.starts > 0 THEN (
             SELECT LAST_ERROR FROM attempts AS a WHERE a.job_id = j.id ORDER BY a.start DESC LIMIT 1
         )
-    END, j.started_at, j.custom_id
+    END, j.started_at, j.priority, j.custom_id
 
 -- define: LAST_ERROR
 -- Why an attempt did not succeed, or NULL if its handler chose to continue later. 2 to 5 are attempt outcomes.

@@ -38,6 +38,14 @@ SELECT q.queue_id, (
     ) WHERE run_at <= :now_ms
 ) FROM (SELECT :queue_id AS queue_id FROM rows) AS q;
 
+-- name: count_prioritized_jobs
+-- Count the jobs that are due among a queue's first jobs with a priority above 0. This reads only an index.
+-- params: queue_id small, now_ms int, max_rows small
+SELECT count(*) FROM (
+    SELECT ready_at FROM jobs WHERE queue_id = :queue_id AND ready_at IS NOT NULL AND priority > 0
+    ORDER BY priority, ready_at LIMIT :max_rows
+) WHERE ready_at <= :now_ms;
+
 -- name: count_jobs_in_ordering_delay
 -- For each queue, count the jobs that are not due yet among its newest waiting jobs.
 -- params: max_rows small, now_ms int

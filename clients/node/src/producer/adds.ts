@@ -1,11 +1,12 @@
 import { randomUUID } from "node:crypto";
 import { Operations } from "../async";
 import { AnvilError, closedError, isTransient } from "../errors";
-import { type AddJobStreamResponse, Atomicity } from "../generated/api";
+import { type AddJobStreamResponse, Atomicity, type EarlierJob, JobView, MatchedBy } from "../generated/api";
 import { estimateSize, type Spec } from "../job-options";
 import { MAX_BATCH_ITEMS, takeBatch } from "../transport/batches";
 import type { Request } from "../transport/codec";
 import type { Connection, Stream } from "../transport/connection";
+import { missingFeature, specFeatures } from "../transport/features";
 import { Batcher, type Entry } from "./batcher";
 
 const MAX_BULK_BYTES = 8 << 20;
@@ -54,9 +55,11 @@ export class JobProducer {
     const unsent = specs.map((spec) => ({ spec, size: estimateSize(spec) }));
     const ids: string[] = [];
     try {
+      await this.connection.require(...specFeatures(specs));
       while (unsent.length) {
         const jobs = takeBatch(unsent, MAX_BATCH_ITEMS, MAX_BULK_BYTES).map(({ spec }) => spec);
         const response = await this.connection.call("AddJobBulk", sequence.next(jobs, Atomicity.ALL_OR_NOTHING));
+        await this.#adoptIds(jobs, response.jobIds, response.earlier);
         ids.push(...response.jobIds);
       }
       return ids;
@@ -72,11 +75,17 @@ export class JobProducer {
   }
 
   async #sendBatch(batch: Entry<Spec, string>[], deadline: number): Promise<void> {
-    const request = this.#sequence.next(
-      batch.map(({ item }) => item),
-      Atomicity.PER_ITEM,
+    const specs = batch.map(({ item }) => item);
+    for (const feature of specFeatures(specs)) {
+      if (await this.connection.supports(feature)) continue;
+      const others = batch.filter(({ item }) => !specFeatures([item]).includes(feature));
+      for (const entry of batch) if (!others.includes(entry)) entry.reject(missingFeature(feature));
+      return others.length ? this.#sendBatch(others, deadline) : undefined;
+    }
+    const request = this.#sequence.next(specs, Atomicity.PER_ITEM);
+    const { jobIds, earlier, errors, refused } = await this.connection.retry(deadline, () =>
+      this.#exchange(request, deadline),
     );
-    const { jobIds, errors, refused } = await this.connection.retry(deadline, () => this.#exchange(request, deadline));
     if (refused) {
       if (batch.length === 1 || !("index" in refused.metadata)) throw new AnvilError(refused);
       // One job caused the rejection and nothing was stored, so send the others again.
@@ -84,9 +93,21 @@ export class JobProducer {
       return this.#sendBatch(batch.toSpliced(refused.index, 1), deadline);
     }
     for (const error of errors) batch[error.index]?.reject(new AnvilError(error));
+    if (earlier.length) await this.#adoptIds(specs, jobIds, earlier);
     jobIds.forEach((id, index) => {
       if (id) batch[index]?.resolve(id);
     });
+  }
+
+  /** Replaces the custom ID of each job that was not added because it matched a job with another ID. */
+  async #adoptIds(specs: Spec[], jobIds: string[], earlier: EarlierJob[]): Promise<void> {
+    for (const { index, existing, matchedBy } of earlier) {
+      const spec = specs[index] as Spec;
+      if (!spec.customId || !existing || matchedBy === MatchedBy.CUSTOM_ID) continue;
+      // The add has succeeded. If this lookup fails, the broker's ID identifies the job just as well.
+      const request = { jobId: jobIds[index], view: JobView.BASIC };
+      spec.customId = (await this.connection.callOnce("GetJob", request).catch(() => undefined))?.job?.customId;
+    }
   }
 
   async #exchange(request: Request<"AddJobStream">, deadline: number): Promise<AddJobStreamResponse> {

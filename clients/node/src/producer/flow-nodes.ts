@@ -1,21 +1,17 @@
 import { randomUUID } from "node:crypto";
-import { ChildFailurePolicy } from "../generated/api";
-import { estimateSize, JOB_FIELDS, JOB_HINTS, type JobsOptions, type Spec, toSpec } from "../job-options";
+import type { ChildFailurePolicy } from "../generated/api";
+import { checkJobOptions, estimateSize, type JobsOptions, type Spec, toFailurePolicy, toSpec } from "../job-options";
+import { toBrokerName } from "../queues/names";
 import type { Sized } from "../transport/batches";
-import { anything, array, boolean, shape, text } from "../validation";
+import { anything, array, shape, text } from "../validation";
 
-export interface FlowJobOptions extends JobsOptions {
-  /** Fail the parent if this job fails. */
-  failParentOnFailure?: boolean;
-  /** Start the parent as soon as this job fails, without waiting for its other children. */
-  continueParentOnFailure?: boolean;
-  /** Defaults to true. If false, a failure blocks the parent until this job is retried successfully or removed. */
-  ignoreDependencyOnFailure?: boolean;
-}
+export interface FlowJobOptions extends JobsOptions {}
 
 export interface FlowJob {
   name: string;
   queueName: string;
+  /** Defaults to the prefix of the `FlowProducer`. */
+  prefix?: string;
   data?: unknown;
   opts?: FlowJobOptions;
   /** Identifies this child in `getChildrenValues`. Defaults to its position: "0", "1" and so on. */
@@ -28,23 +24,23 @@ export interface FlowNode extends Sized {
   key: string | undefined;
   onFailure: ChildFailurePolicy | undefined;
   children: FlowNode[];
+  /** The existing job to which this root is attached. */
+  parent?: JobsOptions["parent"];
 }
 
+export const MAX_KEY_BYTES = 128;
 const GENERATED_KEY_TTL_MS = 600_000;
-const checkOptions = shape<FlowJobOptions>(
-  { ...JOB_FIELDS, failParentOnFailure: boolean, continueParentOnFailure: boolean, ignoreDependencyOnFailure: boolean },
-  { hints: JOB_HINTS },
-);
 const checkNode = shape<FlowJob>(
-  { name: text, queueName: text, data: anything, opts: checkOptions, key: text, children: array },
+  { name: text, queueName: text, data: anything, prefix: text, opts: checkJobOptions, key: text, children: array },
   { required: ["name", "queueName"] },
 );
 
 /** Builds the message for a flow. The root always has an idempotency key, which makes resending safe. */
-export function toRoot(flow: FlowJob, path: string): FlowNode {
-  const root = toNode(flow, path);
-  if (root.onFailure)
-    throw new TypeError(`${path}.opts: the root has no parent. Set the failure option on its children`);
+export function toRoot(flow: FlowJob, path: string, defaultPrefix?: string): FlowNode {
+  const root = toNode(flow, path, defaultPrefix);
+  if (flow.opts?.parent) return withParent(root.job, flow.opts, `${path}.opts`, root);
+  // Programs often give every node the same options, but a root has no parent to affect.
+  root.onFailure = undefined;
   if (!root.job.idempotencyKey) {
     root.job.idempotencyKey = `anvilmq:${randomUUID()}`;
     root.job.policy = { ...root.job.policy, receiptTtlMs: GENERATED_KEY_TTL_MS };
@@ -52,19 +48,23 @@ export function toRoot(flow: FlowJob, path: string): FlowNode {
   return root;
 }
 
-function toNode(flow: FlowJob, path: string): FlowNode {
-  checkNode(flow, path);
-  const job = toSpec(flow.queueName, flow.name, flow.data, flow.opts ?? {});
-  const children = flow.children?.map((child, index) => toNode(child, `${path}.children[${index}]`)) ?? [];
-  const size = children.reduce((total, child) => total + child.size, estimateSize(job));
-  return { job, children, size, key: flow.key, onFailure: flow.opts && toFailurePolicy(flow.opts, path) };
+/** Builds the message for a child of an existing job. It always has a key, which makes resending safe. */
+export function withParent(job: Spec, options: JobsOptions, path: string, node?: Partial<FlowNode>): FlowNode {
+  const key =
+    node?.key ?? (job.customId && Buffer.byteLength(job.customId) <= MAX_KEY_BYTES ? job.customId : randomUUID());
+  const onFailure = toFailurePolicy(options, path);
+  return { job, children: [], size: estimateSize(job), ...node, key, onFailure, parent: options.parent };
 }
 
-function toFailurePolicy(options: FlowJobOptions, path: string): ChildFailurePolicy | undefined {
-  const names = ["failParentOnFailure", "continueParentOnFailure", "ignoreDependencyOnFailure"] as const;
-  const enabled = names.filter((name) => options[name]);
-  if (enabled.length > 1) throw new TypeError(`${path}.opts: set only one of ${enabled.join(" and ")}`);
-  if (options.failParentOnFailure) return ChildFailurePolicy.FAIL_PARENT;
-  if (options.continueParentOnFailure) return ChildFailurePolicy.CONTINUE_PARENT;
-  return options.ignoreDependencyOnFailure === false ? ChildFailurePolicy.BLOCK_PARENT : undefined;
+function toNode(flow: FlowJob, path: string, defaultPrefix: string | undefined): FlowNode {
+  checkNode(flow, path);
+  const job = toSpec(toBrokerName(flow.queueName, flow.prefix ?? defaultPrefix), flow.name, flow.data, flow.opts ?? {});
+  const children =
+    flow.children?.map((child, index) => {
+      const childPath = `${path}.children[${index}]`;
+      if (child?.opts?.parent) throw new TypeError(`${childPath}.opts.parent: only the root of a flow can set it`);
+      return toNode(child, childPath, defaultPrefix);
+    }) ?? [];
+  const size = children.reduce((total, child) => total + child.size, estimateSize(job));
+  return { job, children, size, key: flow.key, onFailure: flow.opts && toFailurePolicy(flow.opts, `${path}.opts`) };
 }

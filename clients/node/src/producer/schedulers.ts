@@ -1,8 +1,15 @@
-import type { Schedule, Scheduler } from "../generated/api";
+import { ConcurrencyPolicy, type Schedule, type Scheduler } from "../generated/api";
 import { type JobsOptions, toTimestamp } from "../job-options";
 import { decodeLeniently, type Untyped } from "../payloads";
 import type { Init } from "../transport/codec";
-import { date, integer, milliseconds, shape, text } from "../validation";
+import { date, integer, milliseconds, oneOf, shape, text } from "../validation";
+
+export const POLICIES = {
+  allow: ConcurrencyPolicy.ALLOW,
+  coalesce: ConcurrencyPolicy.COALESCE,
+  forbid: ConcurrencyPolicy.FORBID,
+  replace: ConcurrencyPolicy.REPLACE,
+};
 
 export interface RepeatOptions {
   /** A cron expression with five fields, or six with seconds first. */
@@ -17,6 +24,11 @@ export interface RepeatOptions {
   endDate?: Date | number | string;
   /** Maximum number of runs. */
   limit?: number;
+  /**
+   * What happens when an earlier run is unfinished. "allow", the default, adds another run. "coalesce" adds one only if
+   * the earlier runs have started. "forbid" skips the run, and "replace" cancels the earlier one.
+   */
+  concurrencyPolicy?: keyof typeof POLICIES;
 }
 
 export interface JobTemplate<Data = Untyped, Name extends string = string> {
@@ -50,13 +62,14 @@ const checkRepeat = shape<RepeatOptions>(
     startDate: date,
     endDate: date,
     limit: integer(1),
+    concurrencyPolicy: oneOf(...Object.keys(POLICIES)),
   },
   { hints: { immediately: "Call queue.triggerJobScheduler after creating the scheduler" } },
 );
 
 export function toSchedule(repeat: RepeatOptions): Init<Schedule> {
   checkRepeat(repeat, "repeat");
-  if ((repeat.pattern === undefined) === (repeat.every === undefined)) {
+  if (!repeat.pattern === (typeof repeat.every !== "number")) {
     throw new TypeError("repeat: set exactly one of pattern and every");
   }
   return {

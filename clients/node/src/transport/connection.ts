@@ -3,7 +3,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Client, Metadata, type StatusObject, status } from "@grpc/grpc-js";
 import { AnvilError, closedError, isTransient } from "../errors";
 import { decodeStatus, describeMethod, type Method, type Request, type Response } from "./codec";
-import { certificatesVersion, readCredentials, readToken, type Settings } from "./settings";
+import { type Feature, missingFeature } from "./features";
+import { certificatesVersion, isLocal, readCredentials, readToken, type Settings } from "./settings";
 
 const CHANNEL_OPTIONS = {
   "grpc.max_receive_message_length": 20 << 20,
@@ -34,6 +35,8 @@ export class Connection {
   #client: Client;
   #certificatesVersion: string;
   readonly #closing = new AbortController();
+  #features: string[] = [];
+  #featuresRequest: Promise<unknown> | undefined;
 
   constructor(readonly settings: Settings) {
     // Keep the token out of the output of console.log.
@@ -49,6 +52,21 @@ export class Connection {
 
   deadline(): number {
     return Date.now() + this.settings.timeout;
+  }
+
+  /** Returns whether the broker has a feature. A missing one is checked again, because the broker can be upgraded. */
+  async supports(feature: Feature): Promise<boolean> {
+    if (this.#features.includes(feature)) return true;
+    this.#featuresRequest ??= this.call("GetServerInfo", {})
+      .then(({ features }) => (this.#features = features))
+      .finally(() => (this.#featuresRequest = undefined));
+    await this.#featuresRequest;
+    return this.#features.includes(feature);
+  }
+
+  /** Rejects if the broker is too old for a feature, because it would ignore the fields that belong to it. */
+  async require(...features: Feature[]): Promise<void> {
+    for (const feature of features) if (!(await this.supports(feature))) throw missingFeature(feature);
   }
 
   /** Sends a request that is safe to repeat, and retries transient failures. */
@@ -164,7 +182,8 @@ export class Connection {
   }
 
   #createClient(): Client {
-    return new Client(`dns:${this.settings.address}`, readCredentials(this.settings), CHANNEL_OPTIONS);
+    const options = { ...CHANNEL_OPTIONS, "grpc.enable_http_proxy": isLocal(this.settings) ? 0 : 1 };
+    return new Client(`dns:${this.settings.address}`, readCredentials(this.settings), options);
   }
 
   #reloadCertificates(): void {

@@ -23,6 +23,8 @@ export interface ConnectionOptions {
 export interface BaseOptions {
   /** Connection options, or just the URL. */
   connection?: ConnectionOptions | string;
+  /** The queue's name in the broker becomes `prefix:name`. */
+  prefix?: string;
 }
 
 export interface Settings extends ConnectionOptions {
@@ -56,8 +58,8 @@ const checkOptions = shape<ConnectionOptions>(
   { hints: { host: USE_URL, port: USE_URL, password: "Use token or tokenFile", tls: "Use an anvilmqs:// URL" } },
 );
 
-export function readSettings(connection: BaseOptions["connection"] = {}): Settings {
-  const options = typeof connection === "string" ? { url: connection } : connection;
+export function readSettings(connection: BaseOptions["connection"]): Settings {
+  const options = typeof connection === "string" ? { url: connection } : (connection ?? {});
   checkOptions(options, "connection");
   const { env } = process;
   const url = options.url ?? (env.ANVILMQ_URL || "localhost");
@@ -81,6 +83,11 @@ export function readSettings(connection: BaseOptions["connection"] = {}): Settin
     clientCertFile: options.clientCertFile ?? env.ANVILMQ_CLIENT_CERT_FILE,
     clientKeyFile: options.clientKeyFile ?? env.ANVILMQ_CLIENT_KEY_FILE,
   };
+}
+
+/** Returns whether the broker is this machine or a Kubernetes Service, which an HTTP proxy cannot reach. */
+export function isLocal({ address }: Settings): boolean {
+  return /^(127(\.\d+){3}|\[[0:]+1\]|(.+\.)?localhost|.+\.(svc|cluster\.local))\.?:\d+$/i.test(address);
 }
 
 export function readToken(settings: Settings): string | undefined {

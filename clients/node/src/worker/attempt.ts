@@ -1,48 +1,93 @@
 import { inspect, types } from "node:util";
 import { status } from "@grpc/grpc-js";
-import { AnvilError, UnrecoverableError } from "../errors";
-import { type Delivery, type JobLogLine, type Settlement, SettleOutcome } from "../generated/api";
-import type { Job, RunningAttempt } from "../job";
-import { encodePayload } from "../payloads";
+import {
+  AnvilError,
+  DelayedError,
+  RateLimitError,
+  UnrecoverableError,
+  WaitingChildrenError,
+  WaitingError,
+} from "../errors";
+import * as api from "../generated/api";
+import { BACKOFF_HEADER, MAX_BACKOFF_MS, toDelay } from "../job-options";
+import { encodePayload, truncate, type Untyped } from "../payloads";
 import type { Sized } from "../transport/batches";
 import type { Init } from "../transport/codec";
+import type { Connection } from "../transport/connection";
+import { delayMs } from "../validation";
+
+/** Returns the delay before the next attempt in milliseconds, or -1 to fail the job permanently. */
+export type BackoffStrategy<J = Untyped> = (
+  attemptsMade: number,
+  type: string,
+  error: Error,
+  job: J,
+) => number | Promise<number>;
+
+/** The worker's settings that apply to each of its attempts. */
+export interface Holder {
+  readonly connection: Connection;
+  readonly retention: Init<api.JobPolicy> | undefined;
+  readonly backoffStrategy: BackoffStrategy | undefined;
+  readonly maxStarts: number | undefined;
+  maxResultBytes(): number;
+  /** Stops renewing the attempt's lease. */
+  forget(attempt: Attempt): void;
+  onError(error: unknown): void;
+}
+
+type Retry = Pick<Init<api.Settlement>, "nonRetryable" | "retryAfterMs">;
+export const NO_RETRY: Retry = { nonRetryable: true };
+
+/** The attempts that this process claimed with `getNextJob`, by job ID. Any object for the job can finish one. */
+export const claimedAttempts = new Map<string, Attempt>();
 
 /** Fraction of a lease's duration after which it is renewed. */
 export const RENEW_FRACTION = 1 / 3;
 /** Fraction of a new lease that is assumed to remain when the job arrives. */
 const REMAINING_FRACTION = 0.9;
-const MAX_PROGRESS_BYTES = 64 << 10;
-const MAX_LOG_LINES = 1000;
-const MAX_LINE_LENGTH = 4 << 10;
+const MAX_MESSAGE_LENGTH = 4 << 10;
 const MAX_STACK_LENGTH = 32 << 10;
 const MAX_CAUSES = 10;
-export const OVERHEAD_BYTES = 192;
+const OVERHEAD_BYTES = 192;
 
 /** One delivery of a job, with its lease and its outcome. Times come from `performance.now`. */
-export class Attempt implements RunningAttempt, Sized {
+export class Attempt implements Sized {
   readonly jobId: string;
   readonly leaseToken: string;
+  /** The token that the user's code sees. */
+  token: string;
   renewAt: number;
   expiresAt: number;
   /** The job that was passed to the processor, once it has started. */
-  job: Job | undefined;
+  job: Untyped;
+  /** The stored job, which is read only if earlier attempts have failed. */
+  history: api.Job | undefined;
   /** The outcome to report. */
-  settlement: Init<Settlement> | undefined;
+  settlement: Init<api.Settlement> | undefined;
+  /** Set once the user's code has started to report the outcome itself. It resolves to whether that succeeded. */
+  moved: Promise<boolean> | undefined;
   size = OVERHEAD_BYTES;
   error: Error | undefined;
   interruption: AnvilError | undefined;
-  unsentProgress: string | undefined;
-  unsentLogs: Init<JobLogLine>[] | undefined;
+  reporter: { pending: Promise<void> | undefined } | undefined;
   #controller: AbortController | undefined;
 
   constructor(
-    readonly delivery: Delivery,
+    readonly delivery: api.Delivery,
     readonly receivedAt: number,
+    private readonly holder: Holder,
   ) {
     this.jobId = delivery.jobId;
     this.leaseToken = delivery.leaseToken;
+    this.token = delivery.leaseToken;
     this.renewAt = receivedAt + delivery.leaseMs * RENEW_FRACTION;
     this.expiresAt = receivedAt + delivery.leaseMs * REMAINING_FRACTION;
+  }
+
+  /** Whether the attempt has no outcome yet, and its lease is not known to be lost. */
+  get isHeld(): boolean {
+    return !this.settlement && (!this.interruption || this.interruption.reason === "CANCEL_REQUESTED");
   }
 
   /** The signal is created on first use, because that costs more than running an empty job. */
@@ -52,58 +97,136 @@ export class Attempt implements RunningAttempt, Sized {
     return this.#controller.signal;
   }
 
+  /** Aborts the signal. The processor still decides the outcome. */
+  abort(reason: unknown): void {
+    this.#controller ??= new AbortController();
+    this.#controller.abort(reason);
+  }
+
   interrupt(reason: string, message: string): void {
     this.interruption ??= new AnvilError({ code: status.ABORTED, reason, message: message || reason });
     this.#controller?.abort(this.interruption);
   }
 
-  reportProgress(json: string): void {
-    if (Buffer.byteLength(json) > MAX_PROGRESS_BYTES) throw new RangeError("progress: must be at most 64 KiB of JSON");
-    this.unsentProgress = json;
-  }
-
-  log(line: string): void {
-    this.unsentLogs ??= [];
-    this.unsentLogs.push({ atMs: Date.now(), level: "info", line: truncate(line, MAX_LINE_LENGTH) });
-    if (this.unsentLogs.length > MAX_LOG_LINES) this.unsentLogs.shift();
-  }
-
   /** Records a result. An unusable result fails the job permanently, because a retry would repeat its side effects. */
-  complete(value: unknown, maxBytes: number): void {
+  complete(value: unknown): void {
     try {
-      const result = value === undefined ? undefined : encodePayload(value, "result");
-      this.size = OVERHEAD_BYTES + (result?.length ?? 0);
-      if (this.size > maxBytes) throw new RangeError("result: too large. Store it elsewhere and return a reference");
-      this.settlement = { jobId: this.jobId, leaseToken: this.leaseToken, outcome: SettleOutcome.COMPLETE, result };
+      this.succeed(value);
     } catch (error) {
-      this.fail(error, true);
+      this.fail(error, NO_RETRY);
     }
   }
 
-  fail(thrown: unknown, permanent = false): void {
-    this.error = isError(thrown) ? thrown : new Error(toText(thrown));
-    const { name, message } = this.error;
+  /** Records a result, or throws if it is unusable. */
+  succeed(value: unknown): void {
+    const result = value === undefined ? undefined : encodePayload(value, "result");
+    this.size = OVERHEAD_BYTES + (result?.length ?? 0);
+    if (this.size > this.holder.maxResultBytes()) {
+      throw new RangeError("result: too large. Store it elsewhere and return a reference");
+    }
+    this.settlement = { jobId: this.jobId, leaseToken: this.leaseToken, outcome: api.SettleOutcome.COMPLETE, result };
+  }
+
+  /** Records what a processor threw. Returns false if there is no outcome to report. */
+  async recordThrown(thrown: unknown): Promise<boolean> {
+    // If the job was not moved after all, it stalls, as it does in BullMQ.
+    if (thrown instanceof DelayedError || thrown instanceof WaitingError || thrown instanceof WaitingChildrenError) {
+      return false;
+    }
+    // The name is not enough, because API clients have errors of the same name.
+    if (thrown instanceof RateLimitError) this.postpone(0);
+    else this.fail(thrown, await this.planRetry(thrown, this.job));
+    return true;
+  }
+
+  /** Decides whether and when a failed attempt is retried, as far as that is not up to the broker. */
+  async planRetry(thrown: unknown, job: unknown): Promise<Retry> {
+    const { attempt, maxAttempts, starts, headers } = this.delivery;
+    const { backoffStrategy, maxStarts } = this.holder;
+    const error = toError(thrown);
+    // Checking the name also recognizes the class from BullMQ or from another copy of this package.
+    if (error instanceof UnrecoverableError || error.name === "UnrecoverableError") return NO_RETRY;
+    if (maxStarts && starts >= maxStarts) return NO_RETRY;
+    const type = headers[BACKOFF_HEADER];
+    if (!type || attempt >= maxAttempts) return {};
+    try {
+      if (!backoffStrategy)
+        throw new Error(`Unknown backoff strategy ${type}. Set the worker's settings.backoffStrategy.`);
+      const delay = (await backoffStrategy(attempt, type, error, job)) || 0;
+      delayMs(delay, "the result of backoffStrategy");
+      return delay === -1 ? NO_RETRY : { retryAfterMs: Math.min(toDelay(delay), MAX_BACKOFF_MS) };
+    } catch (strategyError) {
+      this.holder.onError(strategyError);
+      return {};
+    }
+  }
+
+  fail(thrown: unknown, retry: Retry): void {
+    this.error = toError(thrown);
     const error = {
-      type: truncate(name, MAX_LINE_LENGTH),
-      message: truncate(message, MAX_LINE_LENGTH),
+      type: truncate(toText(this.error.name), MAX_MESSAGE_LENGTH),
+      message: truncate(toText(this.error.message), MAX_MESSAGE_LENGTH),
       stack: truncate(stackWithCauses(this.error), MAX_STACK_LENGTH),
     };
-    // Checking the name also recognizes the class from BullMQ or from another copy of this package.
-    const nonRetryable = permanent || thrown instanceof UnrecoverableError || name === "UnrecoverableError";
     this.size = OVERHEAD_BYTES + Buffer.byteLength(error.type + error.message + error.stack);
-    this.settlement = {
-      jobId: this.jobId,
-      leaseToken: this.leaseToken,
-      outcome: SettleOutcome.FAIL,
-      error,
-      nonRetryable,
-    };
+    this.#record(api.SettleOutcome.FAIL, { error, ...retry });
   }
 
   /** Returns the job to its queue without using an attempt. */
   release(reason: string): void {
-    this.settlement = { jobId: this.jobId, leaseToken: this.leaseToken, outcome: SettleOutcome.RELEASE, reason };
+    this.#record(api.SettleOutcome.RELEASE, { reason });
   }
+
+  /** Releases the job at its processor's request, which it can make any number of times. */
+  postpone(delayMs: number): void {
+    this.#record(api.SettleOutcome.RELEASE, { delayMs, uncounted: true });
+  }
+
+  awaitChildren(): void {
+    this.#record(api.SettleOutcome.AWAIT_CHILDREN, {});
+  }
+
+  /** Reports the outcome that `record` sets in a request of its own. If that fails, the attempt continues. */
+  settleNow(record: () => void): Promise<api.JobState> {
+    const settled = this.#settle(record);
+    this.moved = settled.then(
+      () => true,
+      () => false,
+    );
+    return settled;
+  }
+
+  /** Returns whether the lease is still valid. */
+  async renewNow(): Promise<boolean> {
+    const { interrupts } = await this.holder.connection.call("RenewLeases", { leases: [this] });
+    if (interrupts.some(({ cause }) => cause !== api.InterruptCause.CANCEL_REQUESTED)) return false;
+    this.expiresAt = performance.now() + this.delivery.leaseMs;
+    return true;
+  }
+
+  async #settle(record: () => void): Promise<api.JobState> {
+    await this.reporter?.pending;
+    record();
+    try {
+      const request = { settlements: [this.settlement ?? {}], retention: this.holder.retention };
+      const { states, errors } = await this.holder.connection.call("SettleJobs", request);
+      if (errors[0]) throw new AnvilError(errors[0]);
+      this.holder.forget(this);
+      return states[0] as api.JobState;
+    } catch (error) {
+      this.settlement = undefined;
+      this.error = undefined;
+      throw error;
+    }
+  }
+
+  #record(outcome: api.SettleOutcome, details: Init<api.Settlement>): void {
+    this.settlement = { jobId: this.jobId, leaseToken: this.leaseToken, outcome, ...details };
+  }
+}
+
+function toError(thrown: unknown): Error {
+  return isError(thrown) ? thrown : new Error(toText(thrown));
 }
 
 function isError(value: unknown): value is Error {
@@ -124,9 +247,4 @@ function stackWithCauses(error: Error): string {
 
 function toText(value: unknown): string {
   return typeof value === "string" ? value : inspect(value);
-}
-
-/** Also replaces lone surrogates and NUL characters, which the broker rejects. */
-function truncate(value: unknown, maxLength: number): string {
-  return toText(value).slice(0, maxLength).toWellFormed().replaceAll("\0", "\ufffd");
 }

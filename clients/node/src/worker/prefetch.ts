@@ -12,7 +12,7 @@ export class Prefetch {
   #cooldownRuns = 0;
 
   constructor(
-    private readonly concurrency: number,
+    public concurrency: number,
     private readonly limit = Math.min(MAX_PREFETCH, MAX_PREFETCH_PER_SLOT * concurrency),
   ) {}
 

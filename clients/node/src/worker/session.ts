@@ -3,8 +3,8 @@ import * as api from "../generated/api";
 import { chunks, takeBatch } from "../transport/batches";
 import type { Init, Request } from "../transport/codec";
 import type { Connection, Stream } from "../transport/connection";
-import { Attempt, RENEW_FRACTION } from "./attempt";
-import { takeReports } from "./reports";
+import { type Feature, missingFeature } from "../transport/features";
+import { Attempt, type Holder, NO_RETRY, RENEW_FRACTION } from "./attempt";
 import { Watchdog } from "./watchdog";
 
 /** A session has a single pool of capacity. */
@@ -12,6 +12,15 @@ export const POOL_ID = 1;
 const TICK_MS = 200;
 const MAX_CREDIT = 1000;
 const MISSED_PINGS = 3;
+/** The queue is assumed to be empty once a request for jobs has gone unanswered for this long. */
+const STARVED_AFTER_MS = 100;
+
+export interface SessionOptions {
+  opening: Init<api.WorkRequestOpen>;
+  /** The features that the broker must have. */
+  features: Feature[];
+  renewsLeases: boolean;
+}
 
 export interface SessionListener {
   /** Returns the number of additional jobs that the worker can hold. */
@@ -22,6 +31,9 @@ export interface SessionListener {
   /** The broker has stored the attempt's outcome. */
   onSettled(attempt: Attempt, state: api.JobState): void;
   onLeaseLost(attempt: Attempt): void;
+  onRenewed(attempts: Attempt[]): void;
+  /** The broker reports jobs whose leases expired, and jobs that it failed itself. */
+  onNotices(stalls: api.Job[], failures: api.Job[]): void;
   onRoundTrip(elapsedMs: number): void;
   onDrainRequested(): void;
   /** Called after each response and timer tick. */
@@ -47,6 +59,10 @@ export class Session {
   #seq = 0;
   /** Number of jobs that have been requested but not delivered. */
   #credit = 0;
+  #creditChangedAt = 0;
+  /** Whether the broker has yet to confirm that the credit is withdrawn. */
+  #withdrawing = false;
+  #fatalError: Error | undefined;
   #pingEveryMs = 10_000;
   #pingAt = 0;
   #lastResponseAt = 0;
@@ -54,7 +70,8 @@ export class Session {
 
   constructor(
     private readonly connection: Connection,
-    private readonly opening: Init<api.WorkRequestOpen>,
+    private readonly holder: Holder,
+    private readonly options: SessionOptions,
     private readonly listener: SessionListener,
   ) {}
 
@@ -63,15 +80,21 @@ export class Session {
     return !this.held.size && !this.#credit;
   }
 
+  /** Whether the worker is asking for jobs and the broker has none to give. */
+  get starved(): boolean {
+    return this.#credit > 0 && !this.#settling.size && performance.now() - this.#creditChangedAt > STARVED_AFTER_MS;
+  }
+
   /** Runs until the connection is closed. Rejects on an error that reconnecting cannot fix. */
   async run(): Promise<void> {
-    this.#watchdog = new Watchdog(this.connection.settings);
+    if (this.options.renewsLeases) this.#watchdog = new Watchdog(this.connection.settings);
     const timer = setInterval(() => this.#tick(), TICK_MS);
     try {
       await this.connection.keepStreaming((onOpen) => this.#runStream(onOpen), this.listener.onOutage);
+      if (this.#fatalError) throw this.#fatalError;
     } finally {
       clearInterval(timer);
-      this.#watchdog.close();
+      this.#watchdog?.close();
       for (const attempt of this.held.values()) this.#lose(attempt, "LEASE_LOST", "the worker has stopped");
     }
   }
@@ -79,6 +102,15 @@ export class Session {
   /** Sends the attempt's outcome unless its lease was lost, and requests jobs for any free capacity. */
   settle(attempt: Attempt): void {
     if (this.held.has(attempt.leaseToken)) this.#unsent.push(attempt);
+    this.#scheduleFlush();
+  }
+
+  /** Adjusts the requests for jobs after the worker's capacity has changed. */
+  updateCredit(): void {
+    if (this.#credit > Math.max(0, this.listener.capacity()) && !this.#withdrawing && !this.#draining) {
+      this.#withdrawing = true;
+      this.#send({ drain: { pools: [POOL_ID] } });
+    }
     this.#scheduleFlush();
   }
 
@@ -95,11 +127,12 @@ export class Session {
     });
     this.#lastResponseAt = performance.now();
     // The broker releases every lease that is missing from `resume`.
-    this.#send({ open: { ...this.opening, resume: [...this.held.values()] } });
+    this.#send({ open: { ...this.options.opening, resume: [...this.held.values()] } });
     const error = await this.#stream.ended;
     this.#stream = undefined;
     this.#isOpen = false;
     this.#credit = 0;
+    this.#withdrawing = false;
     this.#unsent = [...this.#settling.values()].flatMap(({ attempts }) => attempts).concat(this.#unsent);
     this.#settling.clear();
     this.#renewing.clear();
@@ -120,15 +153,14 @@ export class Session {
   #flush(): void {
     this.#flushScheduled = false;
     if (!this.#isOpen || this.#canAccumulate()) return;
-    // An outcome ends the lease, so progress and log lines go first.
-    for (const frame of takeReports(this.#unsent)) this.#send(frame);
     let jobs = this.#missingCredit();
+    if (jobs) this.#creditChangedAt = performance.now();
     while (jobs || this.#unsent.length) {
       const frame: Request<"Work"> = { credits: jobs ? [{ pool: POOL_ID, jobs }] : undefined };
       const attempts = takeBatch(this.#unsent);
       if (attempts.length) {
         const settlements = attempts.map(({ settlement }) => settlement as Init<api.Settlement>);
-        frame.settle = { seq: this.#track(this.#settling, attempts), settlements };
+        frame.settle = { seq: this.#track(this.#settling, attempts), settlements, retention: this.holder.retention };
       }
       this.#credit += jobs;
       jobs = 0;
@@ -146,7 +178,9 @@ export class Session {
   }
 
   #missingCredit(): number {
-    return this.#draining ? 0 : Math.max(0, Math.min(this.listener.capacity(), MAX_CREDIT) - this.#credit);
+    return this.#draining || this.#withdrawing
+      ? 0
+      : Math.max(0, Math.min(this.listener.capacity(), MAX_CREDIT) - this.#credit);
   }
 
   #track(inFlight: InFlight, attempts: Attempt[]): number {
@@ -162,7 +196,11 @@ export class Session {
     if (response.deliveries.length) this.#onDeliveries(response.deliveries, now);
     if (response.renewed) this.#onRenewed(response.renewed);
     this.#onInterrupts(response.interrupts);
-    if (response.drained) this.#credit = 0;
+    if (response.stalls.length || response.failures.length) this.listener.onNotices(response.stalls, response.failures);
+    if (response.drained) {
+      this.#credit = 0;
+      this.#withdrawing = false;
+    }
     if (response.goAway?.drain) this.listener.onDrainRequested();
     else if (response.goAway) this.#stream?.cancel("the broker asked the worker to reconnect");
     // Completions may have accumulated, or the worker's capacity may exceed the credit limit.
@@ -171,6 +209,12 @@ export class Session {
   }
 
   #onOpened(opened: api.WorkResponseOpened, now: number): void {
+    const missing = this.options.features.find((feature) => !opened.features.includes(feature));
+    if (missing) {
+      this.#fatalError = missingFeature(missing);
+      this.connection.close();
+      return;
+    }
     this.#isOpen = true;
     this.maxFrameBytes = opened.maxFrameBytes || this.maxFrameBytes;
     this.#pingEveryMs = opened.pingEveryMs || this.#pingEveryMs;
@@ -184,7 +228,8 @@ export class Session {
 
   #onDeliveries(deliveries: api.Delivery[], now: number): void {
     this.#credit = Math.max(0, this.#credit - deliveries.length);
-    const attempts = deliveries.map((delivery) => new Attempt(delivery, now));
+    const attempts = deliveries.map((delivery) => new Attempt(delivery, now, this.holder));
+    this.#creditChangedAt = now;
     for (const attempt of attempts) this.held.set(attempt.leaseToken, attempt);
     this.#watchdog?.update(attempts, false);
     this.listener.onDeliveries(attempts);
@@ -209,7 +254,7 @@ export class Session {
       // The lease is still valid, so record why the result was rejected instead of letting the job stall.
       attempt.fail(
         new AnvilError({ ...error, message: error.message.replace(/settle again.*/, "return a reference") }),
-        true,
+        NO_RETRY,
       );
       this.settle(attempt);
     } else {
@@ -218,6 +263,7 @@ export class Session {
   }
 
   #renew(attempts: Attempt[], now: number): void {
+    if (!this.options.renewsLeases) return;
     for (const attempt of attempts) attempt.renewAt = now + attempt.delivery.leaseMs * RENEW_FRACTION;
     for (const leases of chunks(attempts)) this.#send({ renew: { seq: this.#track(this.#renewing, leases), leases } });
   }
@@ -231,6 +277,7 @@ export class Session {
       }
     }
     this.#onInterrupts(interrupts);
+    if (request) this.listener.onRenewed(request.attempts.filter((attempt) => attempt.isHeld));
   }
 
   #onInterrupts(interrupts: api.Interrupt[]): void {
@@ -238,6 +285,8 @@ export class Session {
       const attempt = this.held.get(leaseToken);
       // The attempt's own outcome may have ended the lease. The response to that outcome will show whether it did.
       if (!attempt || attempt.settlement) continue;
+      // After a lease has expired, the broker sends nothing more until a renewal or credit shows that the worker is alive.
+      if (cause === api.InterruptCause.LEASE_LOST) this.#send({ renew: { leases: [attempt] } });
       if (cause === api.InterruptCause.CANCEL_REQUESTED) attempt.interrupt("CANCEL_REQUESTED", reason);
       else this.#lose(attempt, api.InterruptCause[cause] ?? "LEASE_LOST", reason);
     }
@@ -259,7 +308,7 @@ export class Session {
     const due: Attempt[] = [];
     for (const attempt of this.held.values()) {
       attempt.expiresAt = Math.min(attempt.expiresAt + blockedMs, now + attempt.delivery.leaseMs);
-      if (now >= attempt.expiresAt && !attempt.settlement) {
+      if (now >= attempt.expiresAt && !attempt.settlement && this.options.renewsLeases) {
         this.#lose(attempt, "LEASE_LOST", "the lease expired before it could be renewed");
       } else if (now >= attempt.renewAt) {
         due.push(attempt);
@@ -270,7 +319,6 @@ export class Session {
       this.#stream?.cancel("the broker stopped responding");
     } else if (this.#isOpen) {
       this.#renew(due, now);
-      for (const frame of takeReports(this.held.values())) this.#send(frame);
       if (now >= this.#pingAt) {
         this.#pingAt = now + this.#pingEveryMs;
         this.#send({ ping: { atMs: Date.now() } });

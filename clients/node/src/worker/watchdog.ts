@@ -1,5 +1,5 @@
-import { join } from "node:path";
 import { MessageChannel, type MessagePort, Worker as Thread } from "node:worker_threads";
+import { source } from "../generated/watchdog";
 import type { Settings } from "../transport/settings";
 import { type Attempt, RENEW_FRACTION } from "./attempt";
 
@@ -13,13 +13,19 @@ export interface LeaseUpdate {
 
 let thread: Thread | undefined;
 
-function startThread(): Thread {
-  const started = new Thread(join(__dirname, "watchdog-thread.js"), { execArgv: [] });
-  started.on("error", (error) => {
-    process.emitWarning(`Leases cannot be renewed while the event loop is blocked: ${error}`, "AnvilMQWarning");
-  });
-  started.unref();
-  return started;
+function warn(error: unknown): undefined {
+  process.emitWarning(`Leases cannot be renewed while the event loop is blocked: ${error}`, "AnvilMQWarning");
+}
+
+function startThread(): Thread | undefined {
+  try {
+    const started = new Thread(source, { eval: true, execArgv: [] }).on("error", warn);
+    started.unref();
+    return started;
+  } catch (error) {
+    // Node's permission model, for example, forbids threads.
+    return warn(error);
+  }
 }
 
 /** Reports a worker's leases to a shared thread, which renews them while a processor blocks the event loop. */
@@ -30,7 +36,7 @@ export class Watchdog {
     const { port1, port2 } = new MessageChannel();
     this.#port = port1;
     thread ??= startThread();
-    thread.postMessage({ settings, port: port2 }, [port2]);
+    thread?.postMessage({ settings, port: port2 }, [port2]);
   }
 
   update(attempts: Iterable<Attempt>, replace: boolean): void {
@@ -39,7 +45,7 @@ export class Watchdog {
       update.leases += `${jobId}\t${leaseToken}\n`;
       update.renewEveryMs = Math.min(update.renewEveryMs, delivery.leaseMs * RENEW_FRACTION);
     }
-    this.#port.postMessage(update);
+    if (thread) this.#port.postMessage(update);
   }
 
   close(): void {

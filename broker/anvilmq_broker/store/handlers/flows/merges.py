@@ -54,6 +54,8 @@ def _find_target(tx: Transaction, command: MergeFlow) -> Job | Rejection:
         ):
             return job
         return rejections.lease_lost(command.lease, None)
+    if command.job is not None:
+        return tx.load(command.job) or rejections.job_not_found(command.job)
     assert command.key is not None
     flow_key = command.key
     held = receipts.find_receipt(tx, flow_key.queue, flow_key.name, flow_key.key)

@@ -1,0 +1,106 @@
+// What all of the layer's classes have in common: their connection, their names and their handling of listeners.
+import { createHash } from "node:crypto";
+import { EventEmitter } from "node:events";
+import type { Untyped } from "../payloads";
+import { DEFAULT_PREFIX, toBrokerName } from "../queues/names";
+import type * as settings from "../transport/settings";
+import { anything, type Check, ignored, text } from "../validation";
+
+/** The client's connection options. The broker's address can also be given as `host` and `port`. */
+export interface ConnectionOptions extends settings.ConnectionOptions {
+  host?: string;
+  /** Defaults to 50051. */
+  port?: number;
+  /** Options that only tune ioredis, such as `maxRetriesPerRequest`, have no effect. */
+  [ioredisOption: string]: unknown;
+}
+
+export interface QueueBaseOptions {
+  connection?: ConnectionOptions | string;
+  /** Unless this is "bull", the queue's name in the broker is `prefix:name`. */
+  prefix?: string;
+  blockingConnection?: boolean;
+  skipVersionCheck?: boolean;
+  skipWaitingForReady?: boolean;
+}
+
+/** A map of listeners, as BullMQ declares it, converted to the map of arguments that Node's types use. */
+export type EventsOf<Listeners> = {
+  [Name in keyof Listeners]: Listeners[Name] extends (...args: infer Args) => void ? Args : never;
+};
+
+const REDIS_TUNING = new Set(
+  `autoResendUnfulfilledCommands autoResubscribe commandTimeout connectTimeout connectionName disconnectTimeout
+  enableAutoPipelining enableOfflineQueue enableReadyCheck family keepAlive lazyConnect maxRetriesPerRequest noDelay
+  reconnectOnError retryStrategy showFriendlyErrorStack skipVersionCheck`.split(/\s+/),
+);
+const MAX_NAME_LENGTH = 128;
+
+export const BASE_FIELDS: Record<string, Check> = {
+  connection: anything,
+  prefix: anything,
+  ...ignored("blockingConnection", "skipVersionCheck", "skipWaitingForReady"),
+  // NestJS passes its own options along with BullMQ's.
+  ...ignored("sharedConnection", "configKey", "forceDisconnectOnShutdown", "processors", "name"),
+};
+export const BASE_HINTS = { telemetry: "Remove it, and pass trace context in each job's headers option" };
+
+export function toConnection(connection: QueueBaseOptions["connection"]): settings.BaseOptions["connection"] {
+  if (typeof connection !== "object" || connection === null) return connection;
+  if (connection instanceof EventEmitter || "sendCommand" in connection) {
+    throw new TypeError('connection: a Redis client cannot reach the broker. Use { url: "host:port" }.');
+  }
+  const { host, port, ...others } = connection;
+  // An application's settings often include empty credentials and the default database.
+  const isUnused = (name: string, value: unknown) =>
+    REDIS_TUNING.has(name) || value === "" || (name === "db" && !Number(value));
+  const options = Object.fromEntries(Object.entries(others).filter(([name, value]) => !isUnused(name, value)));
+  if (!host && !port) return options;
+  const address = host?.includes(":") ? `[${host}]` : (host ?? "localhost");
+  return { url: `${address}:${port ?? 50051}`, ...options };
+}
+
+/** Returns a name that the broker accepts. If characters had to be replaced, a hash keeps it distinct from others. */
+export function escapeName(name: string): string {
+  const escaped = name.replace(/^\W|[^\w.:-]/g, "_");
+  if (escaped === name && name.length <= MAX_NAME_LENGTH) return name;
+  const hash = createHash("sha256").update(name).digest("hex").slice(0, 12);
+  return `${escaped.slice(0, MAX_NAME_LENGTH - hash.length - 1)}-${hash}`;
+}
+
+/** A queue's names in BullMQ and in the broker. */
+export class QueueName {
+  readonly prefix: string;
+  readonly qualifiedName: string;
+  readonly brokerName: string;
+
+  constructor(
+    readonly name: string,
+    prefix: string | undefined,
+  ) {
+    if (!name) throw new TypeError("Queue name must be provided");
+    text(name, "queue name");
+    if (name.includes(":")) throw new TypeError("Queue name cannot contain :");
+    if (prefix) text(prefix, "options.prefix");
+    this.prefix = prefix || DEFAULT_PREFIX;
+    this.qualifiedName = `${this.prefix}:${name}`;
+    this.brokerName = escapeName(toBrokerName(name, this.prefix));
+  }
+
+  /** Parses a qualified name, or a name in the broker. */
+  static parse(qualifiedName: string): QueueName {
+    const separator = qualifiedName.lastIndexOf(":");
+    return new QueueName(qualifiedName.slice(separator + 1), qualifiedName.slice(0, Math.max(0, separator)));
+  }
+}
+
+/** Emits an event without ever throwing. An exception that no `error` listener handles is printed. */
+export function emitSafely(emitter: object, event: Untyped, args: Untyped[]): boolean {
+  try {
+    return EventEmitter.prototype.emit.call(emitter, event, ...args);
+  } catch (error) {
+    if (event !== "error") return emitSafely(emitter, "error", [error]);
+    console.error(error);
+    return false;
+  }
+}

@@ -1,0 +1,383 @@
+import { setTimeout as sleep } from "node:timers/promises";
+import { status } from "@grpc/grpc-js";
+import { AnvilError, describeFailure, hasReason, ignoreNotFound } from "../errors";
+import * as api from "../generated/api";
+import { STATES, toStateName } from "../job";
+import type { BackoffOptions } from "../job-options";
+import {
+  checkFinishedState,
+  type FinishedState,
+  JobBase,
+  type JobFields,
+  type JobOwner,
+  type JobProgress,
+} from "../jobs/base";
+import { isFinished } from "../jobs/lookup";
+import { MAX_STORED_LINES } from "../jobs/reporter";
+import { retryDespiteDuplicate } from "../jobs/retries";
+import { decodeLeniently, type Untyped } from "../payloads";
+import { boolean, integer, shape } from "../validation";
+import { checkJob } from "../wait";
+import type { Attempt } from "../worker/attempt";
+import { QueueName } from "./client";
+import {
+  childKey,
+  type Dependencies,
+  type DependenciesOpts,
+  type DependencyType,
+  pageOf,
+  readDependencies,
+} from "./dependencies";
+import { toFailedReason } from "./errors";
+import { type JobsOptions, readOptions } from "./job-options";
+import type { Queue } from "./queue";
+import type { QueueEvents } from "./queue-events";
+
+export type JobState = FinishedState | "active" | "delayed" | "prioritized" | "waiting" | "waiting-children";
+
+export interface RetryOptions {
+  resetAttemptsMade?: boolean;
+}
+
+export interface ParentKeys {
+  id?: string;
+  queueKey: string;
+  fpof?: boolean;
+  rdof?: boolean;
+  idof?: boolean;
+  cpof?: boolean;
+}
+
+export interface JobJson {
+  id: string;
+  name: string;
+  data: string;
+  opts: JobsOptions;
+  progress: JobProgress;
+  attemptsMade: number;
+  attemptsStarted: number;
+  stalledCounter: number;
+  timestamp: number;
+  delay?: number;
+  priority?: number;
+  processedOn?: number;
+  finishedOn?: number;
+  failedReason: string;
+  stacktrace?: string;
+  returnvalue: string;
+  parent?: ParentKeys;
+  parentKey?: string;
+  repeatJobKey?: string;
+  deduplicationId?: string;
+}
+
+/** The queue, worker or flow producer that created a job object. */
+export interface JobQueue extends JobOwner {
+  readonly queueName?: QueueName;
+  readonly opts?: object;
+  /** Takes another job for a caller that has finished one. Only workers have this. */
+  getNextJob?(token: string, options: { block: boolean }): Promise<Job | undefined>;
+}
+
+/** What the broker reported about a job. */
+interface Stored {
+  brokerId: string;
+  fields: JobFields;
+  attempt?: Attempt;
+}
+
+/** How long an event can take to arrive after its job has been removed. */
+const EVENT_GRACE_MS = 1000;
+const checkRetry = shape<RetryOptions>(
+  { resetAttemptsMade: boolean },
+  { hints: { resetAttemptsStarted: "The number of starts cannot be reset. Use resetAttemptsMade" } },
+);
+
+/** Cancelled jobs count as failed, and waiting jobs with a priority as prioritized. */
+export function toJobState(job: Pick<api.Job, "state" | "priority"> | undefined): JobState | "unknown" {
+  const state = toStateName(job?.state) ?? "unknown";
+  if (state === "waiting" && job?.priority) return "prioritized";
+  return state === "cancelled" ? "failed" : state;
+}
+
+export class Job<
+  Data = Untyped,
+  Result = Untyped,
+  Name extends string = string,
+  Progress extends JobProgress = JobProgress,
+> extends JobBase<Data, Result, Name, Progress> {
+  opts: JobsOptions;
+  readonly queueQualifiedName: string;
+  parent: ParentKeys | undefined;
+  parentKey: string | undefined;
+  /** The ID of the scheduler that created the job. */
+  repeatJobKey: string | undefined;
+  /** The name of the worker that is running the job. */
+  processedBy: string | undefined;
+  readonly #queue: QueueName;
+
+  /** Creates an object without storing a job. Use `queue.add` or `Job.create` to store one. */
+  constructor(queue: JobQueue, name: Name, data: Data, options: JobsOptions = {}, id?: string, stored?: Stored) {
+    const { brokerId = id ?? "", fields = { name, queue: queue.queueName?.brokerName }, attempt } = stored ?? {};
+    super(queue, brokerId, fields, attempt);
+    const own = queue.queueName;
+    this.#queue = own && own.brokerName === fields.queue ? own : QueueName.parse(fields.queue as string);
+    this.queueQualifiedName = this.#queue.qualifiedName;
+    const { repeatJobKey, backoff, ...others } = options;
+    this.opts = { attempts: 0, ...others };
+    if (backoff !== undefined)
+      this.opts.backoff = typeof backoff === "number" ? { type: "fixed", delay: backoff } : backoff;
+    this.repeatJobKey = repeatJobKey ?? (fields.scheduler || undefined);
+    this.timestamp = options.timestamp || this.timestamp;
+    this.processedBy = attempt && (queue.opts as { name?: string }).name;
+    if (options.parent) this.#setParent(options.parent, options);
+    if (fields.state || attempt) {
+      if (fields.state !== api.JobState.DELAYED) this.delay = 0;
+      else if (fields.startedAtMs) this.delay = (fields.dueAtMs ?? 0) - (fields.attempts?.at(-1)?.endedAtMs ?? 0);
+      else if (!fields.revision) this.delay = options.delay ?? this.delay;
+    } else {
+      this.data = data;
+      this.delay = options.delay ?? 0;
+      this.priority = options.priority ?? 0;
+    }
+    this.failedReason = toFailedReason(fields.finishReason, this.failedReason) || (undefined as Untyped);
+    this.#limitStacktrace();
+  }
+
+  /** Adds a job without the queue's default options. */
+  static create<T = Untyped, R = Untyped, N extends string = string>(
+    queue: Queue,
+    name: N,
+    data: T,
+    options: JobsOptions = {},
+  ): Promise<Job<T, R, N>> {
+    return queue.store(name, data, options) as Promise<Job<T, R, N>>;
+  }
+
+  static createBulk<T = Untyped, R = Untyped, N extends string = string>(
+    queue: Queue,
+    jobs: { name: N; data: T; opts?: JobsOptions }[],
+  ): Promise<Job<T, R, N>[]> {
+    return queue.storeBulk(jobs) as Promise<Job<T, R, N>[]>;
+  }
+
+  static async fromId<T = Untyped, R = Untyped, N extends string = string>(
+    queue: Queue,
+    id: string,
+  ): Promise<Job<T, R, N> | undefined> {
+    return queue.getJob(id) as Promise<Job<T, R, N> | undefined>;
+  }
+
+  static addJobLog(queue: Queue, id: string, line: string, keepLogs?: number): Promise<number> {
+    return queue.addJobLog(id, line, keepLogs);
+  }
+
+  /** @internal */
+  static load(
+    queue: JobQueue,
+    brokerId: string,
+    fields: JobFields,
+    attempt?: Attempt,
+  ): Job<Untyped, Untyped, Untyped, Untyped> {
+    const data = fields.state || attempt ? undefined : decodeLeniently(fields.data, fields.contentType);
+    return new Job(queue, fields.name as string, data, readOptions(fields), undefined, { brokerId, fields, attempt });
+  }
+
+  get queueName(): string {
+    return this.#queue.name;
+  }
+
+  get prefix(): string {
+    return this.#queue.prefix;
+  }
+
+  async getState(): Promise<JobState | "unknown"> {
+    return toJobState(await this.read(api.JobView.BASIC));
+  }
+
+  /** Appends a line to the job's log, and returns the number of lines. */
+  log(line: string): Promise<number> {
+    return this.reporter.log(line);
+  }
+
+  /** Deletes the job's log, except for its last `keepLogs` lines. */
+  async clearLogs(keepLogs = 0): Promise<void> {
+    integer(0)(keepLogs, "keepLogs");
+    await Promise.all([this.connection.require("job_controls"), this.reporter.pending]);
+    const keepLines = Math.min(keepLogs, MAX_STORED_LINES);
+    await this.connection.call("AppendJobLogs", { jobId: this.brokerId, withoutLease: true, keepLines });
+  }
+
+  override async changeDelay(delay: number): Promise<void> {
+    if (!(await this.isDelayed())) {
+      const message = `Job ${this.id} is not in the delayed state. changeDelay`;
+      throw new AnvilError({ code: status.FAILED_PRECONDITION, reason: "JOB_STATE", message });
+    }
+    await super.changeDelay(delay);
+  }
+
+  override async remove(options?: { removeChildren?: boolean }): Promise<void> {
+    try {
+      await super.remove(options);
+    } catch (error) {
+      if (hasReason(error, "JOB_ACTIVE"))
+        error.message = `Job ${this.id} could not be removed because it is locked by another worker`;
+      throw error;
+    }
+  }
+
+  /** Runs the job again if it is in this state. Its count of attempts continues unless it is reset. */
+  async retry(state: FinishedState = "failed", options: RetryOptions = {}): Promise<void> {
+    checkFinishedState(state, "state");
+    checkRetry(options, "options");
+    const resetAttempts = options.resetAttemptsMade;
+    const isCancelled = state === "failed" && (await this.read(api.JobView.BASIC))?.state === STATES.cancelled;
+    const ifState = STATES[isCancelled ? "cancelled" : state];
+    const request = { ifState, resetAttempts, keepAttempts: !resetAttempts, lifo: this.opts.lifo };
+    try {
+      await retryDespiteDuplicate(this.connection, this.#queue.brokerName, this.deduplicationId, () =>
+        this.requeue(request),
+      );
+    } catch (error) {
+      if (hasReason(error, "JOB_STATE")) error.message = `Job ${this.id} is not in the ${state} state. reprocessJob`;
+      throw error;
+    }
+    Object.assign(this, { failedReason: null, finishedOn: null, processedOn: null, returnvalue: null });
+  }
+
+  /** Completes the job. Unless `fetchNext` is false, it also takes the next one and returns its JSON and its ID. */
+  async moveToCompleted(result: Result, token: string, fetchNext = true): Promise<Untyped> {
+    await this.complete(result, token);
+    return fetchNext ? this.#fetchNext(token) : undefined;
+  }
+
+  async moveToFailed(error: Error, token: string, fetchNext = false): Promise<Untyped> {
+    await this.fail(error, token);
+    return fetchNext ? this.#fetchNext(token) : undefined;
+  }
+
+  /** With `child`, the job is suspended only if that child is pending. It then waits for all of its children. */
+  override async moveToWaitingChildren(
+    token?: string,
+    { child }: { child?: { id: string; queue: string } } = {},
+  ): Promise<boolean> {
+    if (child && !(await this.#dependencies()).unprocessed.includes(`${child.queue}:${child.id}`)) return false;
+    return super.moveToWaitingChildren(token);
+  }
+
+  /** Returns the children by status. With `options`, it returns one page of each status that they name. */
+  async getDependencies(
+    options: DependenciesOpts = {},
+  ): Promise<Partial<Dependencies> & Partial<Record<`next${Capitalize<DependencyType>}Cursor`, number>>> {
+    return pageOf(await this.#dependencies(), options);
+  }
+
+  async getDependenciesCount(
+    options: Partial<Record<DependencyType, boolean>> = {},
+  ): Promise<Partial<Record<DependencyType, number>>> {
+    const all = Object.entries(await this.#dependencies());
+    const selected = all.filter(([type]) => options[type as DependencyType]);
+    return Object.fromEntries(
+      (selected.length ? selected : all).map(([type, children]) => [type, Object.keys(children).length]),
+    );
+  }
+
+  async getIgnoredChildrenFailures(): Promise<Record<string, string>> {
+    return (await this.#dependencies()).ignored;
+  }
+
+  getFailedChildrenValues(): Promise<Record<string, string>> {
+    return this.getIgnoredChildrenFailures();
+  }
+
+  /** Deletes the children that have not finished, except for those that are running or have a running descendant. */
+  async removeUnprocessedChildren(): Promise<void> {
+    for (const { jobId } of (await this.children()).filter((child) => !isFinished(child))) {
+      await this.connection.call("DeleteJob", { jobId, allowMissing: true }).catch((error) => {
+        if (!hasReason(error, "JOB_ACTIVE")) throw error;
+      });
+    }
+  }
+
+  /** Resolves to the job's result, or rejects with its error. `ttl` limits the wait, in milliseconds. */
+  waitUntilFinished(queueEvents: QueueEvents, ttl?: number): Promise<Result> {
+    const events: NodeJS.EventEmitter = queueEvents;
+    const listeners: Record<string, (event: Untyped) => void> = {};
+    let timer: NodeJS.Timeout | undefined;
+    return new Promise<Result>((resolve, reject) => {
+      const check = async () => {
+        await queueEvents.waitUntilReady();
+        const job = await checkJob(this.connection, this.brokerId).catch(ignoreNotFound);
+        if (job?.state === STATES.completed) resolve(decodeLeniently(job.result, job.resultContentType) as Result);
+        else if (job && isFinished(job)) reject(new Error(toFailedReason(job.finishReason, describeFailure(job))));
+        else if (!job)
+          await sleep(EVENT_GRACE_MS).then(() => reject(new Error(`Missing key for job ${this.id}. isFinished`)));
+      };
+      listeners[`completed:${this.id}`] = ({ returnvalue }) => resolve(returnvalue);
+      listeners[`failed:${this.id}`] = ({ failedReason }) => reject(new Error(failedReason));
+      listeners[`removed:${this.id}`] = listeners.gap = () => void check().catch(reject);
+      for (const [name, listener] of Object.entries(listeners)) events.on(name, listener);
+      const timeout = `Job wait ${this.name} timed out before finishing, no finish notification arrived after ${ttl}ms (id=${this.id})`;
+      if (ttl) timer = setTimeout(() => reject(new Error(timeout)), ttl);
+      check().catch(reject);
+    }).finally(() => {
+      clearTimeout(timer);
+      for (const [name, listener] of Object.entries(listeners)) events.off(name, listener);
+    });
+  }
+
+  toJSON() {
+    return { ...(this as Job<Data, Result, Name, Progress>) };
+  }
+
+  /** Returns the job's fields, with its payload, result and errors as JSON text. */
+  asJSON(): JobJson {
+    const { token, queueQualifiedName, processedBy, data, returnvalue, failedReason, stacktrace, ...fields } =
+      this.toJSON();
+    const encoded = Object.entries({ data: data ?? {}, returnvalue, failedReason, stacktrace }).map(([name, value]) => [
+      name,
+      JSON.stringify(value),
+    ]);
+    return Object.fromEntries([...Object.entries(fields), ...encoded].filter(([, value]) => value !== undefined));
+  }
+
+  /** @internal */
+  override recordOutcome(attempt: Attempt, state: api.JobState): void {
+    super.recordOutcome(attempt, state);
+    const { type, delay = 0 } = (this.opts.backoff ?? {}) as BackoffOptions;
+    // The broker applies any jitter, so this is the upper limit.
+    if (state === STATES.delayed && type === "fixed") this.delay = delay;
+    if (state === STATES.delayed && type === "exponential") this.delay = delay * 2 ** (this.attemptsMade - 1);
+    this.#limitStacktrace();
+  }
+
+  protected override get keepLogLines(): number | undefined {
+    return this.opts.keepLogs ? Math.min(this.opts.keepLogs, MAX_STORED_LINES) : undefined;
+  }
+
+  protected override childKey(child: api.ChildValue): string {
+    return childKey(child);
+  }
+
+  async #dependencies(): Promise<Dependencies> {
+    return readDependencies(this.connection, await this.children());
+  }
+
+  async #fetchNext(token: string): Promise<Untyped[]> {
+    const next = await (this.owner as JobQueue).getNextJob?.(token, { block: false });
+    return next ? [next.asJSON(), next.id] : [];
+  }
+
+  #setParent({ id, queue }: { id: string; queue: string }, options: JobsOptions): void {
+    this.parentKey = `${queue}:${id}`;
+    this.parent = { id, queueKey: queue };
+    if (options.failParentOnFailure) this.parent.fpof = true;
+    if (options.removeDependencyOnFailure) this.parent.rdof = true;
+    if (options.ignoreDependencyOnFailure) this.parent.idof = true;
+    if (options.continueParentOnFailure) this.parent.cpof = true;
+  }
+
+  #limitStacktrace(): void {
+    this.stacktrace.splice(0, this.stacktrace.length - (this.opts.stackTraceLimit ?? Infinity));
+  }
+}

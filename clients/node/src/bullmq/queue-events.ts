@@ -1,0 +1,146 @@
+import { type Event, EventKind, FinishReason, JobState } from "../generated/api";
+import { toStateName } from "../job";
+import type { JobProgress } from "../jobs/base";
+import { readJob } from "../jobs/lookup";
+import type { Untyped } from "../payloads";
+import { QueueEventsBase } from "../queues/events";
+import { anything, boolean, shape, text } from "../validation";
+import {
+  BASE_FIELDS,
+  BASE_HINTS,
+  type EventsOf,
+  emitSafely,
+  type QueueBaseOptions,
+  QueueName,
+  toConnection,
+} from "./client";
+import { toFailedReason } from "./errors";
+
+export interface QueueEventsOptions extends QueueBaseOptions {
+  autorun?: boolean;
+  /** Resume after this event ID. Use "0" for all stored events. By default, only new events are emitted. */
+  lastEventId?: string;
+  /** This has no effect, because the broker pushes events. */
+  blockingTimeout?: number;
+}
+
+type Listener<Details = unknown> = (event: { jobId: string } & Details, id: string) => void;
+
+export interface QueueEventsListener<Result = Untyped> {
+  active: Listener<{ prev?: string }>;
+  added: Listener<{ name: string }>;
+  completed: Listener<{ returnvalue: Result; prev?: string }>;
+  deduplicated: Listener<{ deduplicationId: string }>;
+  delayed: Listener<{ delay: number }>;
+  drained: (id: string) => void;
+  duplicated: Listener;
+  error: (error: Error) => void;
+  failed: Listener<{ failedReason: string; prev?: string }>;
+  /** Some events were removed from the broker's log before they were read. */
+  gap: () => void;
+  paused: (event: object, id: string) => void;
+  progress: Listener<{ data: JobProgress }>;
+  removed: Listener<{ prev: string }>;
+  resumed: (event: object, id: string) => void;
+  "retries-exhausted": Listener<{ attemptsMade: string }>;
+  stalled: Listener;
+  waiting: Listener<{ prev?: string }>;
+  "waiting-children": Listener;
+}
+
+const checkOptions = shape(
+  { ...BASE_FIELDS, autorun: boolean, lastEventId: text, blockingTimeout: anything },
+  { hints: BASE_HINTS },
+);
+
+function toCursor(lastEventId: string | undefined): string | undefined {
+  if (lastEventId === "0" || lastEventId === "0-0") return "oldest";
+  return lastEventId === "$" ? undefined : lastEventId;
+}
+
+function previousStateOf(name: string, { kind, previousState }: Event): string | undefined {
+  if (name === "active") return "waiting";
+  if (!["waiting", "completed", "failed", "removed"].includes(name) || kind === EventKind.ADDED) return undefined;
+  const state = toStateName(previousState);
+  if (state === "waiting" && name === "removed") return "wait";
+  return state === "cancelled" ? "failed" : state;
+}
+
+export class QueueEvents<Result = Untyped> extends QueueEventsBase<EventsOf<QueueEventsListener<Result>>> {
+  readonly name: string;
+  readonly qualifiedName: string;
+  closing: Promise<void> | undefined;
+  readonly #options: QueueEventsOptions;
+
+  constructor(name: string, options: QueueEventsOptions = {}) {
+    checkOptions(options, "options");
+    const queueName = new QueueName(name, options.prefix);
+    super(queueName.brokerName, toConnection(options.connection), toCursor(options.lastEventId));
+    this.name = name;
+    this.qualifiedName = queueName.qualifiedName;
+    this.#options = options;
+    // Each pending `waitUntilFinished` listens for gaps.
+    this.setMaxListeners(0);
+    (this as NodeJS.EventEmitter).on("disconnected", (error) => this.emit("error", error));
+    if (options.autorun !== false) this.run().catch((error) => this.emit("error", error));
+  }
+
+  get opts(): QueueEventsOptions {
+    return this.#options;
+  }
+
+  override emit(event: Untyped, ...args: Untyped[]): boolean {
+    return emitSafely(this, event, args);
+  }
+
+  override async run(): Promise<void> {
+    if (this.isRunning) throw new Error("Queue Events is already running.");
+    await super.run();
+  }
+
+  override close(): Promise<void> {
+    this.closing ??= super.close();
+    return this.closing;
+  }
+
+  disconnect(): Promise<void> {
+    return this.close();
+  }
+
+  protected override namesOf(event: Event): string[] {
+    const { kind, previousState, finishReason } = event;
+    const names = super.namesOf(event).filter((name) => name !== "retrying");
+    if (kind === EventKind.CANCELLED) return ["failed"];
+    // The broker logs no event when a delay ends.
+    if (kind === EventKind.STARTED && previousState === JobState.DELAYED) return ["waiting", ...names];
+    if (kind === EventKind.STALLED) return ["waiting", "stalled"];
+    return kind === EventKind.FAILED && finishReason === FinishReason.STALLED ? ["stalled", ...names] : names;
+  }
+
+  protected publish(name: string, event: Event): void {
+    const jobId = event.customId || event.jobId;
+    if (!this.listenerCount(name) && !this.listenerCount(`${name}:${jobId}`)) return;
+    const emit = (details: object) => {
+      const args = jobId ? { jobId, ...details } : {};
+      this.emit(name, args, event.cursor);
+      if (jobId) this.emit(`${name}:${jobId}`, args, event.cursor);
+    };
+    if (name !== "deduplicated") {
+      emit(this.detailsOf(name, event));
+      return;
+    }
+    // The event does not include the deduplication ID.
+    readJob(this.connection, event.jobId)
+      .catch(() => undefined)
+      .then((job) => emit({ deduplicationId: job?.deduplicationId }));
+  }
+
+  protected override detailsOf(name: string, event: Event): object {
+    if (name === "added") return { name: event.name };
+    const details: Record<string, unknown> = { ...super.detailsOf(name, event) };
+    if (name === "failed") details.failedReason = toFailedReason(event.finishReason, String(details.failedReason));
+    const prev = previousStateOf(name, event);
+    if (prev) details.prev = prev;
+    return details;
+  }
+}

@@ -1,0 +1,63 @@
+// Entry point of a process or thread that runs a processor file.
+import { pathToFileURL } from "node:url";
+import { parentPort } from "node:worker_threads";
+import { Deferred } from "../async";
+import { toJson } from "../payloads";
+import {
+  type FromChild,
+  fromPlainError,
+  type Outcome,
+  REMOTE_METHODS,
+  type ToChild,
+  toPlainError,
+} from "./sandbox-messages";
+
+const calls = new Map<number, Deferred<unknown>>();
+let lastCallId = 0;
+let controller: AbortController | undefined;
+
+function send(message: FromChild): void {
+  if (parentPort) parentPort.postMessage(message);
+  else process.send?.(message);
+}
+
+async function run({ file, job, token }: NonNullable<ToChild["run"]>): Promise<Outcome> {
+  controller = new AbortController();
+  const { signal } = controller;
+  for (const method of REMOTE_METHODS) {
+    job[method] = (...args: unknown[]) => {
+      if (method === "updateProgress") [job.progress] = args;
+      if (method === "updateData") [job.data] = args;
+      const reply = new Deferred<unknown>();
+      calls.set(++lastCallId, reply);
+      send({ call: { id: lastCallId, method, args } });
+      return reply.promise;
+    };
+  }
+  try {
+    const exported = (await import(pathToFileURL(file).href)).default;
+    const processor = exported?.default ?? exported;
+    if (typeof processor !== "function") throw new TypeError(`No function is exported in processor file ${file}`);
+    const value = await processor(job, token, signal);
+    return { value: value === undefined ? value : JSON.parse(toJson(value, "result")) };
+  } catch (error) {
+    return { error: toPlainError(error) };
+  }
+}
+
+(parentPort ?? process).on("message", async ({ run: request, reply, abort }: ToChild) => {
+  if (abort) controller?.abort(abort.reason);
+  if (reply) {
+    const call = calls.get(reply.id);
+    calls.delete(reply.id);
+    if (reply.error) call?.reject(fromPlainError(reply.error));
+    else call?.resolve(reply.value);
+  }
+  if (request) send({ outcome: await run(request) });
+});
+
+if (!parentPort) {
+  process.on("disconnect", () => process.exit());
+  // A terminal signals the whole process group. The worker decides when its jobs stop.
+  process.on("SIGINT", () => {});
+}

@@ -1,0 +1,57 @@
+// The messages between a worker and the processes or threads that run its processor file.
+import { DelayedError, RateLimitError, UnrecoverableError, WaitingChildrenError, WaitingError } from "../errors";
+import type { Untyped } from "../payloads";
+
+export const REMOTE_METHODS = [
+  "getChildrenValues",
+  "getDependencies",
+  "getDependenciesCount",
+  "getIgnoredChildrenFailures",
+  "log",
+  "moveToDelayed",
+  "moveToWait",
+  "moveToWaitingChildren",
+  "updateData",
+  "updateProgress",
+] as const;
+const KINDS = [DelayedError, RateLimitError, UnrecoverableError, WaitingChildrenError, WaitingError];
+
+interface PlainError {
+  /** The position of the error's class in KINDS, or -1. */
+  kind: number;
+  fields: object;
+}
+
+export interface Outcome {
+  value?: unknown;
+  error?: PlainError;
+}
+
+export interface ToChild {
+  run?: { file: string; job: Untyped; token: string };
+  reply?: Outcome & { id: number };
+  abort?: { reason: unknown };
+}
+
+export interface FromChild {
+  call?: { id: number; method: (typeof REMOTE_METHODS)[number]; args: unknown[] };
+  outcome?: Outcome;
+}
+
+/** Keeps the error's properties that can be encoded as JSON, and its class if the worker acts on that. */
+export function toPlainError(thrown: unknown): PlainError {
+  const error = thrown instanceof Error ? thrown : new Error(String(thrown));
+  const fields: Record<string, unknown> = { name: error.name, message: error.message, stack: error.stack };
+  for (const [name, value] of Object.entries(error)) {
+    try {
+      fields[name] = JSON.parse(JSON.stringify(value));
+    } catch {
+      // A circular property, such as an HTTP request, is left out.
+    }
+  }
+  return { kind: KINDS.findIndex((kind) => error instanceof kind), fields };
+}
+
+export function fromPlainError({ kind, fields }: PlainError): Error {
+  return Object.assign(new (KINDS[kind] ?? Error)(), fields);
+}

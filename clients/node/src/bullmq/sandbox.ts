@@ -1,0 +1,114 @@
+import { type ForkOptions, fork } from "node:child_process";
+import { type EventEmitter, once } from "node:events";
+import { existsSync } from "node:fs";
+import { extname, join, resolve } from "node:path";
+import { fileURLToPath } from "node:url";
+import { Worker as Thread, type WorkerOptions as ThreadOptions } from "node:worker_threads";
+import type { Untyped } from "../payloads";
+import type { Job } from "./job";
+import { type FromChild, fromPlainError, type REMOTE_METHODS, type ToChild, toPlainError } from "./sandbox-messages";
+
+export interface SandboxedOptions {
+  /** Run a processor file in threads instead of processes. */
+  useWorkerThreads?: boolean;
+  workerForkOptions?: ForkOptions;
+  workerThreadsOptions?: ThreadOptions;
+}
+
+/** The job that a processor file receives. */
+export type SandboxedJob<Data = Untyped, Result = Untyped> = ReturnType<Job<Data, Result>["toJSON"]> &
+  Pick<Job<Data, Result>, "queueName" | "prefix" | (typeof REMOTE_METHODS)[number]>;
+
+interface Child {
+  events: EventEmitter;
+  exited: Promise<never>;
+  send(message: ToChild): void;
+  kill(): void;
+}
+
+/** Runs a processor file in a pool of processes or threads, each of which runs one job at a time. */
+export class Sandbox {
+  readonly #file: string;
+  readonly #children = new Set<Child>();
+  readonly #idle = new Set<Child>();
+
+  constructor(
+    file: string | URL,
+    private readonly options: SandboxedOptions,
+  ) {
+    const path = file instanceof URL ? fileURLToPath(file) : resolve(file);
+    this.#file = /^\.([cm]?[jt]s|flow)$/.test(extname(path)) ? path : `${path}.js`;
+    if (!existsSync(this.#file)) throw new Error(`File ${this.#file} does not exist`);
+  }
+
+  run = async (job: Job, token: string, signal: AbortSignal): Promise<unknown> => {
+    const [child = this.#start()] = this.#idle;
+    this.#idle.delete(child);
+    const onAbort = () =>
+      child.send({ abort: { reason: signal.reason instanceof Error ? signal.reason.message : signal.reason } });
+    const finished = new Promise((resolve, reject) => {
+      child.events.on("message", (message: FromChild) => {
+        if (message?.call) void answer(child, job, message.call);
+        else if (message?.outcome?.error) reject(fromPlainError(message.outcome.error));
+        else if (message?.outcome) resolve(message.outcome.value);
+      });
+    });
+    try {
+      const { queueName, prefix } = job;
+      child.send({ run: { file: this.#file, job: { ...job.toJSON(), queueName, prefix }, token } });
+      signal.addEventListener("abort", onAbort);
+      return await Promise.race([finished, child.exited]);
+    } finally {
+      signal.removeEventListener("abort", onAbort);
+      child.events.removeAllListeners("message");
+      if (this.#children.has(child)) this.#idle.add(child);
+    }
+  };
+
+  async close(): Promise<void> {
+    const children = [...this.#children];
+    for (const child of children) child.kill();
+    await Promise.allSettled(children.map(({ exited }) => exited));
+  }
+
+  #start(): Child {
+    const program = join(__dirname, "sandbox-child.js");
+    const { useWorkerThreads, workerThreadsOptions, workerForkOptions } = this.options;
+    // A child cannot listen on its parent's debugging port.
+    const execArgv = process.execArgv.filter((flag) => !flag.startsWith("--inspect"));
+    const runner = useWorkerThreads
+      ? new Thread(program, workerThreadsOptions)
+      : fork(program, { execArgv, ...workerForkOptions });
+    const exited = once(runner, "exit")
+      .then(([code, signal]) => Promise.reject(new Error(`Unexpected exit code: ${code} signal: ${signal ?? null}`)))
+      .finally(() => {
+        this.#children.delete(child);
+        this.#idle.delete(child);
+      });
+    exited.catch(() => {});
+    const child: Child =
+      runner instanceof Thread
+        ? {
+            events: runner,
+            exited,
+            send: (message) => runner.postMessage(message),
+            kill: () => void runner.terminate(),
+          }
+        : {
+            events: runner,
+            exited,
+            send: (message) => runner.send(message, () => {}),
+            kill: () => runner.kill("SIGKILL"),
+          };
+    this.#children.add(child);
+    return child;
+  }
+}
+
+async function answer(child: Child, job: Job, { id, method, args }: NonNullable<FromChild["call"]>): Promise<void> {
+  try {
+    child.send({ reply: { id, value: await (job[method] as Untyped)(...args) } });
+  } catch (error) {
+    child.send({ reply: { id, error: toPlainError(error) } });
+  }
+}

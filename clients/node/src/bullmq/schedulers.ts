@@ -1,0 +1,90 @@
+import type * as api from "../generated/api";
+import { toTimestamp } from "../job-options";
+import type { Untyped } from "../payloads";
+import * as client from "../producer/schedulers";
+import type { Init } from "../transport/codec";
+import { escapeName, type QueueName } from "./client";
+import { type JobsOptions, readOptions } from "./job-options";
+
+export interface RepeatOptions extends client.RepeatOptions {
+  /** Also run once when the scheduler is created or its schedule changes. Intervals do so by default. */
+  immediately?: boolean;
+}
+
+export type JobSchedulerTemplateOptions = Omit<JobsOptions, "jobId" | "delay" | "deduplication">;
+
+export interface JobSchedulerJson<Data = Untyped> extends Omit<client.RepeatOptions, "concurrencyPolicy"> {
+  key: string;
+  id?: string | null;
+  name: string;
+  startDate?: number;
+  endDate?: number;
+  next?: number;
+  iterationCount?: number;
+  template?: { data?: Data; opts?: JobSchedulerTemplateOptions };
+}
+
+/** The options of a scheduled job. `repeat` is the schedule as it was given, with its dates as timestamps. */
+type ScheduledOptions = JobsOptions & { repeat?: RepeatOptions };
+
+/** BullMQ's scheduler IDs are unique only within a queue. */
+export function toSchedulerName(queue: QueueName, id: string): string {
+  return escapeName(`${queue.brokerName}:${id}`);
+}
+
+/** Checks a schedule, and returns it in the form in which it is stored with the job. */
+export function normalize(repeat: RepeatOptions): RepeatOptions {
+  const { immediately, pattern, every, startDate, endDate, ...others } = repeat;
+  if (pattern && every) throw new TypeError("Both .pattern and .every options are defined for this repeatable job");
+  if (!pattern && !every)
+    throw new TypeError("Either .pattern or .every options must be defined for this repeatable job");
+  if (immediately && startDate)
+    throw new TypeError("Both .immediately and .startDate options are defined for this repeatable job");
+  const timing = pattern ? { pattern } : { every };
+  client.toSchedule({ ...others, ...timing, startDate: startDate || undefined, endDate: endDate || undefined });
+  if (endDate && (toTimestamp(endDate) as number) < Date.now())
+    throw new RangeError("End date must be greater than current timestamp");
+  const dates = { startDate: toTimestamp(startDate || undefined), endDate: toTimestamp(endDate || undefined) };
+  return JSON.parse(JSON.stringify({ ...others, ...timing, ...dates, immediately }));
+}
+
+export function readRepeat({ spec }: api.Scheduler): RepeatOptions | undefined {
+  return spec?.job ? (readOptions(spec.job) as ScheduledOptions).repeat : undefined;
+}
+
+/** Converts a new schedule. If `runsNow` is set, the caller triggers the first run, and the schedule covers the rest. */
+export function toSchedule(repeat: RepeatOptions, now: number): { schedule: Init<api.Schedule>; runsNow: boolean } {
+  const { immediately, ...options } = repeat;
+  const { every, offset, limit, tz } = options;
+  const start = toTimestamp(options.startDate);
+  const runsNow = every ? (start ? start <= now : !offset) : Boolean(immediately);
+  const schedule = client.toSchedule(options);
+  if (every) {
+    // Intervals count from the first run.
+    schedule.offsetMs = (runsNow ? now : (start ?? offset ?? 0)) % every;
+    schedule.timeZone = undefined;
+    // If the broker's clock is behind, it would otherwise repeat the first run.
+    if (runsNow) schedule.startAtMs = now + Math.floor(every / 2);
+  } else {
+    schedule.offsetMs = undefined;
+    schedule.timeZone = tz ?? Intl.DateTimeFormat().resolvedOptions().timeZone;
+  }
+  if (runsNow && limit === 1) return { schedule: { cron: "@manual" }, runsNow };
+  return { schedule: runsNow && limit ? { ...schedule, limit: limit - 1 } : schedule, runsNow };
+}
+
+export function fromScheduler(scheduler: api.Scheduler): JobSchedulerJson {
+  const { name, next, template, offset, iterationCount, ...stored } = client.fromScheduler(scheduler);
+  const { repeat, repeatJobKey, ...opts }: ScheduledOptions = readOptions(scheduler.spec?.job ?? {});
+  const { pattern, every, tz, limit, startDate, endDate } = repeat ?? stored;
+  const hasData = JSON.stringify(template.data) !== "{}";
+  const hasOptions = Object.keys(opts).length > 0;
+  const json = {
+    ...{ key: repeatJobKey ?? scheduler.name, name, next, pattern, every, tz, limit, startDate, endDate },
+    offset: offset ?? 0,
+    // BullMQ's count includes the run that is due next.
+    iterationCount: iterationCount + (next ? 1 : 0),
+    template: hasData || hasOptions ? { ...(hasData && template), ...(hasOptions && { opts }) } : undefined,
+  };
+  return Object.fromEntries(Object.entries(json).filter(([, value]) => value !== undefined)) as Untyped;
+}

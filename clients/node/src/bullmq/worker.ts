@@ -1,0 +1,240 @@
+import type { AnvilError } from "../errors";
+import type { JobFields, JobProgress } from "../jobs/base";
+import type { Untyped } from "../payloads";
+import { anything, boolean, callable, check, duration, ignored, shape } from "../validation";
+import type { Attempt } from "../worker/attempt";
+import { type AnyProcessor, WorkerBase } from "../worker/base";
+import { type WorkerOptions as ClientOptions, WORKER_FIELDS } from "../worker/options";
+import {
+  BASE_FIELDS,
+  BASE_HINTS,
+  type EventsOf,
+  emitSafely,
+  type QueueBaseOptions,
+  QueueName,
+  toConnection,
+} from "./client";
+import { RateLimitError, UnrecoverableError } from "./errors";
+import { Job } from "./job";
+import { type KeepJobs, toRetention } from "./job-options";
+import { Sandbox, type SandboxedOptions } from "./sandbox";
+
+export type Processor<
+  Data = Untyped,
+  Result = Untyped,
+  Name extends string = string,
+  Progress extends JobProgress = JobProgress,
+> = (job: Job<Data, Result, Name, Progress>, token?: string, signal?: AbortSignal) => Promise<Result> | Result;
+
+export type BackoffStrategy = (
+  attemptsMade: number,
+  type?: string,
+  error?: Error,
+  job?: Job,
+) => Promise<number> | number;
+
+export interface WorkerOptions
+  extends QueueBaseOptions,
+    SandboxedOptions,
+    Omit<ClientOptions, "connection" | "removeOnComplete" | "removeOnFail" | "settings"> {
+  removeOnComplete?: KeepJobs;
+  removeOnFail?: KeepJobs;
+  settings?: { backoffStrategy?: BackoffStrategy };
+  /** How long `getNextJob` waits for a job, in seconds. Defaults to 5. */
+  drainDelay?: number;
+  /** The remaining options have no effect, because the broker does this work. */
+  metrics?: { maxDataPoints?: number };
+  stalledInterval?: number;
+  skipStalledCheck?: boolean;
+  lockRenewTime?: number;
+  runRetryDelay?: number;
+  maximumRateLimitDelay?: number;
+}
+
+export interface WorkerListener<
+  Data = Untyped,
+  Result = Untyped,
+  Name extends string = string,
+  Progress extends JobProgress = JobProgress,
+> {
+  active: (job: Job<Data, Result, Name, Progress>, prev: string) => void;
+  closed: () => void;
+  closing: (message: string) => void;
+  completed: (job: Job<Data, Result, Name, Progress>, result: Result, prev: string) => void;
+  drained: () => void;
+  error: (error: Error) => void;
+  failed: (job: Job<Data, Result, Name, Progress> | undefined, error: Error, prev: string) => void;
+  /** The job was cancelled, timed out or lost its lease, so the processor's outcome does not count. */
+  interrupted: (job: Job<Data, Result, Name, Progress>, error: AnvilError) => void;
+  lockRenewalFailed: (jobIds: string[]) => void;
+  locksRenewed: (renewal: { count: number; jobIds: string[] }) => void;
+  paused: () => void;
+  progress: (job: Job<Data, Result, Name, Progress>, progress: Progress) => void;
+  ready: () => void;
+  resumed: () => void;
+  stalled: (jobId: string, prev: string) => void;
+}
+
+const DEFAULTS = {
+  concurrency: 1,
+  lockDuration: 30_000,
+  maxStalledCount: 1,
+  autorun: true,
+  drainDelay: 5,
+  stalledInterval: 30_000,
+};
+const MIN_LEASE_MS = 1000;
+const MAX_LEASE_MS = 3_600_000;
+const MAX_STALLS = 100;
+const MAX_CLAIM_WAIT_MS = 60_000;
+
+const positive = check("greater than 0", (value) => typeof value === "number" && value > 0);
+const checkOptions = shape(
+  {
+    ...BASE_FIELDS,
+    ...WORKER_FIELDS,
+    ...ignored("prefix", "removeOnComplete", "removeOnFail", "workerForkOptions", "workerThreadsOptions"),
+    ...ignored("metrics", "skipStalledCheck", "lockRenewTime", "runRetryDelay", "maximumRateLimitDelay"),
+    // Applications often give one object to both a queue and its worker.
+    ...ignored("defaultJobOptions", "streams", "skipMetasUpdate"),
+    lockDuration: duration,
+    maxStalledCount: check("greater or equal than 0", (value) => typeof value === "number" && value >= 0),
+    useWorkerThreads: boolean,
+    drainDelay: positive,
+    stalledInterval: positive,
+    settings: shape(
+      { backoffStrategy: callable, repeatKeyHashAlgorithm: anything },
+      { hints: { repeatStrategy: "Use a cron pattern or an interval" } },
+    ),
+  },
+  { hints: BASE_HINTS },
+);
+
+function toClientOptions(options: WorkerOptions): ClientOptions {
+  return {
+    ...options,
+    connection: toConnection(options.connection),
+    prefetch: options.prefetch ?? 0,
+    // Leases are renewed automatically, so the nearest duration that the broker allows serves the same purpose.
+    lockDuration: Math.ceil(
+      Math.min(Math.max(options.lockDuration ?? DEFAULTS.lockDuration, MIN_LEASE_MS), MAX_LEASE_MS),
+    ),
+    maxStalledCount: Math.floor(Math.min(options.maxStalledCount ?? DEFAULTS.maxStalledCount, MAX_STALLS)),
+    removeOnComplete: toRetention(options.removeOnComplete ?? false, "options.removeOnComplete"),
+    removeOnFail: toRetention(options.removeOnFail ?? false, "options.removeOnFail"),
+  };
+}
+
+/** Fails a job that has started too often without running it. */
+function limitStarts(processor: AnyProcessor<Job>, maxStarts: number): AnyProcessor<Job> {
+  return (job, token, signal) => {
+    if (job.attemptsStarted > maxStarts) throw new UnrecoverableError("job started more than allowable limit");
+    return processor(job, token, signal);
+  };
+}
+
+export class Worker<
+  Data = Untyped,
+  Result = Untyped,
+  Name extends string = string,
+  _Backend = unknown,
+  Progress extends JobProgress = JobProgress,
+> extends WorkerBase<Job<Data, Result, Name, Progress>, EventsOf<WorkerListener<Data, Result, Name, Progress>>> {
+  readonly name: string;
+  readonly qualifiedName: string;
+  /** @internal */
+  readonly queueName: QueueName;
+  closing: Promise<void> | undefined;
+  readonly #options: WorkerOptions;
+  readonly #sandbox: Sandbox | undefined;
+  readonly #hasProcessor: boolean;
+
+  static RateLimitError(): Error {
+    return new RateLimitError();
+  }
+
+  /** @param processor A function, or the path of a module to run in separate processes. Omit it to use `getNextJob`. */
+  constructor(
+    name: string,
+    processor?: Processor<Data, Result, Name, Progress> | string | URL | null,
+    options: WorkerOptions = {},
+  ) {
+    checkOptions(options, "options");
+    if (!options.connection && !process.env.ANVILMQ_URL) throw new TypeError("Worker requires a connection");
+    const queueName = new QueueName(name, options.prefix);
+    const sandbox = processor && typeof processor !== "function" ? new Sandbox(processor, options) : undefined;
+    const run = (sandbox?.run ?? (processor || undefined)) as AnyProcessor<Untyped> | undefined;
+    const { maxStartedAttempts } = options;
+    super(
+      queueName.brokerName,
+      run && maxStartedAttempts ? limitStarts(run, maxStartedAttempts) : run,
+      toClientOptions(options),
+    );
+    this.name = name;
+    this.qualifiedName = queueName.qualifiedName;
+    this.queueName = queueName;
+    this.#options = { ...DEFAULTS, ...options };
+    this.#sandbox = sandbox;
+    this.#hasProcessor = run !== undefined;
+    (this as NodeJS.EventEmitter).on("disconnected", (error) => this.emit("error", error));
+    if (run && options.autorun !== false) this.run().catch((error) => this.emit("error", error));
+    else this.connect().catch((error) => this.emit("error", error));
+  }
+
+  get opts(): WorkerOptions {
+    return this.#options;
+  }
+
+  override emit(event: Untyped, ...args: Untyped[]): boolean {
+    return emitSafely(this, event, args);
+  }
+
+  /** Starts the worker, and resolves when it has closed. */
+  async run(): Promise<void> {
+    if (this.isRunning()) throw new Error("Worker is already running.");
+    await this.start();
+  }
+
+  /** Takes one job, which the caller then finishes with one of its `moveTo` methods before the lease expires. */
+  getNextJob(token: string, { block = true } = {}): Promise<Job<Data, Result, Name, Progress>> {
+    const waitMs = Math.ceil(Math.min((this.opts.drainDelay ?? DEFAULTS.drainDelay) * 1000, MAX_CLAIM_WAIT_MS));
+    // BullMQ's type omits the undefined that is returned when there is no job.
+    return this.claim(token, block, waitMs) as Promise<Job<Data, Result, Name, Progress>>;
+  }
+
+  /** Also starts a worker that is not running. */
+  override async resume(): Promise<void> {
+    if (this.#hasProcessor && !this.isRunning() && !this.closing)
+      this.run().catch((error) => this.emit("error", error));
+    await super.resume();
+  }
+
+  /** Has no effect, because the broker detects stalled jobs. */
+  async startStalledCheckTimer(): Promise<void> {}
+
+  /** @param force Do not wait for the running jobs. Their signals abort, and they run again when their leases expire. */
+  override close(force = false): Promise<void> {
+    const closed = super.close(force).then(() => this.#sandbox?.close());
+    this.closing ??= closed;
+    return closed;
+  }
+
+  disconnect(): Promise<void> {
+    return this.close(true);
+  }
+
+  protected override get abandonsJobs(): boolean {
+    return true;
+  }
+
+  protected override onInterrupted(job: Job<Data, Result, Name, Progress>, error: AnvilError): void {
+    super.onInterrupted(job, error);
+    if (error.reason !== "LEASE_LOST" && error.reason !== "REMOVED") return;
+    this.emit("lockRenewalFailed", [job.id]);
+    this.emit("error", new Error(`could not renew lock for job ${job.id}`, { cause: error }));
+  }
+
+  protected toJob(brokerId: string, fields: JobFields, attempt?: Attempt): Job<Data, Result, Name, Progress> {
+    return Job.load(this as Untyped, brokerId, fields, attempt);
+  }
+}

@@ -1,0 +1,332 @@
+import { status } from "@grpc/grpc-js";
+import { type Emitter, notify } from "../async";
+import { AnvilError, describeFailure, describeReason, ignoreNotFound } from "../errors";
+import * as api from "../generated/api";
+import { JOB_FIELDS, type JobsOptions, toDelay } from "../job-options";
+import { decodeLeniently, decodePayload, encodePayload, toJson, type Untyped } from "../payloads";
+import type { Init } from "../transport/codec";
+import type { Connection } from "../transport/connection";
+import { boolean, check, delayMs, oneOf, shape } from "../validation";
+import { type Attempt, claimedAttempts } from "../worker/attempt";
+import { isFinished, readJob } from "./lookup";
+import { Reporter } from "./reporter";
+
+export type JobProgress = string | boolean | number | object;
+export type FinishedState = "completed" | "failed";
+/** Any of the messages that describe a job. */
+export type JobFields = Init<api.Job & api.Delivery & api.JobSpec>;
+
+export interface RetryOptions {
+  /** Give the job all of its attempts again. */
+  resetAttemptsMade?: boolean;
+}
+
+/** The queue, worker or flow producer that created a job object. */
+export interface JobOwner extends Emitter {
+  readonly connection: Connection;
+}
+
+export const checkFinishedState = oneOf("completed", "failed");
+const checkPriority = shape({ priority: JOB_FIELDS.priority, lifo: boolean });
+const checkRemoval = shape({
+  removeChildren: check("true, because a job is always removed with its children", (value) => value === true),
+});
+
+/** The fields and methods that the client's `Job` shares with the one in the BullMQ layer. */
+export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends string = string, Progress = JobProgress> {
+  /** The `jobId` option if it was set, and otherwise the ID that the broker assigned. */
+  id: string;
+  name: Name;
+  data!: Data;
+  /** Creation time. Like all timestamps, it is in Unix milliseconds. */
+  timestamp: number;
+  /** Milliseconds from the job's creation until it is due. */
+  delay: number;
+  priority: number;
+  /** Number of finished attempts. It is 0 during the first attempt. */
+  attemptsMade: number;
+  /** Number of deliveries to a worker, including those that did not use an attempt. */
+  attemptsStarted: number;
+  /** Number of times that the job's lease has expired. */
+  stalledCounter: number;
+  processedOn: number | undefined;
+  finishedOn: number | undefined;
+  progress: Progress;
+  /** The result, or null if the job has not completed. */
+  returnvalue: Result;
+  failedReason = "";
+  /** The stack traces of recent failed attempts, oldest first. */
+  stacktrace: string[] = [];
+  deduplicationId: string | undefined;
+  /** Identifies the running attempt. Only the worker that runs the job has it. */
+  token: string | undefined;
+  readonly #owner: JobOwner;
+  readonly #brokerId: string;
+  readonly #queue: string;
+  readonly #attempt: Attempt | undefined;
+  #reporter: Reporter | undefined;
+
+  constructor(owner: JobOwner, brokerId: string, fields: JobFields, attempt?: Attempt) {
+    this.#owner = owner;
+    this.#brokerId = brokerId;
+    this.#queue = fields.queue as string;
+    this.#attempt = attempt;
+    this.id = fields.customId || brokerId;
+    this.name = fields.name as Name;
+    this.timestamp = fields.createdAtMs ?? Date.now();
+    this.delay = fields.delayMs ?? Math.max(0, (fields.dueAtMs ?? 0) - this.timestamp);
+    this.priority = fields.priority ?? 0;
+    this.attemptsMade = (fields.attempt ?? 0) - (attempt || fields.state === api.JobState.ACTIVE ? 1 : 0);
+    this.attemptsStarted = fields.starts ?? 0;
+    this.stalledCounter = fields.stalledCount ?? 0;
+    this.processedOn = attempt ? Date.now() : fields.startedAtMs || undefined;
+    this.finishedOn = fields.finishedAtMs || undefined;
+    this.progress = fields.progressJson ? JSON.parse(fields.progressJson) : 0;
+    this.returnvalue = decodeLeniently(fields.result, fields.resultContentType) as Result;
+    this.deduplicationId = fields.deduplicationId || fields.deduplication?.id;
+    this.token = attempt?.token;
+    const history = attempt?.history ?? fields;
+    if (history.state) {
+      this.failedReason = describeFailure(history);
+      this.stacktrace = history.attempts?.flatMap(({ error }) => error?.stack || []) ?? [];
+    }
+    try {
+      this.data = (attempt ? decodePayload : decodeLeniently)(fields.data, fields.contentType) as Data;
+    } catch (error) {
+      // Invalid JSON fails an attempt only if the processor reads the payload.
+      const set = (value: Data) => Object.defineProperty(this, "data", { value, enumerable: true, writable: true });
+      const get = () => {
+        throw error;
+      };
+      Object.defineProperty(this, "data", { get, set, enumerable: false });
+    }
+  }
+
+  /** Aborts when the job is cancelled, times out or loses its lease, or when the worker is closed by force. */
+  get signal(): AbortSignal {
+    if (!this.#attempt) throw new TypeError("job.signal is available only inside a worker's processor");
+    return this.#attempt.signal;
+  }
+
+  abstract getState(): Promise<string>;
+
+  async isWaiting(): Promise<boolean> {
+    return (await this.getState()) === "waiting";
+  }
+
+  async isDelayed(): Promise<boolean> {
+    return (await this.getState()) === "delayed";
+  }
+
+  async isActive(): Promise<boolean> {
+    return (await this.getState()) === "active";
+  }
+
+  async isWaitingChildren(): Promise<boolean> {
+    return (await this.getState()) === "waiting-children";
+  }
+
+  async isCompleted(): Promise<boolean> {
+    return (await this.getState()) === "completed";
+  }
+
+  async isFailed(): Promise<boolean> {
+    return (await this.getState()) === "failed";
+  }
+
+  /** Resolves once the broker has stored the value. Calls that are not awaited are merged, keeping the latest. */
+  async updateProgress(progress: Progress): Promise<void> {
+    const stored = this.reporter.progress(toJson(progress, "progress"));
+    this.progress = progress;
+    await stored;
+    notify(this.#owner, "progress", this, progress);
+  }
+
+  /** Returns the results of the completed children, indexed by each child's key. */
+  async getChildrenValues<Value = Untyped>(): Promise<Record<string, Value>> {
+    const children = (await this.children()).filter(({ state }) => state === api.JobState.COMPLETED);
+    return Object.fromEntries(
+      children.map((child) => [this.childKey(child), decodePayload(child.value, child.valueContentType) as Value]),
+    );
+  }
+
+  async updateData(data: Data): Promise<void> {
+    const payload = { data: encodePayload(data, "data"), contentType: "application/json" };
+    const leaseToken = this.#heldAttempt()?.leaseToken ?? (this.#attempt?.interruption && this.#attempt.leaseToken);
+    await this.connection.call("UpdateJob", { jobId: this.brokerId, leaseToken, ...payload });
+    this.data = data;
+  }
+
+  /** Makes the job due `delay` milliseconds from now. */
+  async changeDelay(delay: number): Promise<void> {
+    delayMs(delay, "delay");
+    await this.connection.call("UpdateJob", { jobId: this.brokerId, delayMs: toDelay(delay) });
+    this.delay = toDelay(delay);
+  }
+
+  async changePriority(options: Pick<JobsOptions, "priority" | "lifo">): Promise<void> {
+    checkPriority(options, "options");
+    const priority = options.priority ?? 0;
+    await this.connection.call("UpdateJob", { jobId: this.brokerId, priority, lifo: options.lifo });
+    this.priority = priority;
+  }
+
+  /** Ends the job's delay. */
+  async promote(): Promise<void> {
+    await this.connection.callOnce("PromoteJob", { jobId: this.brokerId });
+    this.delay = 0;
+  }
+
+  /** Cancels the job. If it is running in any worker, its `signal` aborts. */
+  async cancel(reason = ""): Promise<void> {
+    await this.connection.call("CancelJob", { jobId: this.brokerId, reason: reason.toWellFormed() });
+  }
+
+  /** Deletes the job and its descendants. Fails if any of them is running. */
+  async remove(options: { removeChildren?: boolean } = {}): Promise<void> {
+    if (options?.removeChildren !== false || (await this.read(api.JobView.BASIC))?.childCount) {
+      checkRemoval(options, "options");
+    }
+    await this.connection.call("DeleteJob", { jobId: this.brokerId, allowMissing: true });
+    notify(this.#owner, "removed", this);
+  }
+
+  /** Releases the job's deduplication ID. Returns false if the job does not hold it. */
+  async removeDeduplicationKey(): Promise<boolean> {
+    const deduplicationId = this.deduplicationId;
+    if (!deduplicationId) return false;
+    const request = { queue: this.#queue, deduplicationId, expectedJobId: this.brokerId };
+    return (await this.connection.callOnce("ReleaseDeduplication", request).catch(ignoreNotFound))?.released ?? false;
+  }
+
+  /** Ends the attempt without using it, and runs the job again at `timestamp`. A processor then throws `DelayedError`. */
+  async moveToDelayed(timestamp: number, token?: string): Promise<void> {
+    delayMs(timestamp, "timestamp");
+    const attempt = this.lock(token);
+    const delay = toDelay(timestamp - Date.now());
+    await attempt.settleNow(() => attempt.postpone(delay));
+    this.delay = delay;
+  }
+
+  /** Ends the attempt without using it, and returns the job to the queue. A processor then throws `WaitingError`. */
+  async moveToWait(token?: string): Promise<number> {
+    const attempt = this.lock(token);
+    await attempt.settleNow(() => attempt.postpone(0));
+    return 0;
+  }
+
+  /**
+   * Suspends the job until its children have finished. A processor then throws `WaitingChildrenError`.
+   *
+   * @returns False if no child is pending, in which case the attempt continues.
+   */
+  async moveToWaitingChildren(token?: string): Promise<boolean> {
+    const attempt = this.lock(token);
+    if ((await this.children()).every(isFinished) && !(await this.#isBlocked())) return false;
+    await attempt.settleNow(() => attempt.awaitChildren());
+    return true;
+  }
+
+  /** Completes a job that came from `worker.getNextJob`. */
+  protected async complete(result: Result, token: string | undefined): Promise<void> {
+    const attempt = this.lock(token);
+    const state = await attempt.settleNow(() => attempt.succeed(result));
+    this.returnvalue = result;
+    this.recordOutcome(attempt, state);
+  }
+
+  /** Fails the current attempt of a job that came from `worker.getNextJob`. The job is retried if it has attempts left. */
+  protected async fail(error: Error, token: string | undefined): Promise<void> {
+    const attempt = this.lock(token);
+    const retry = await attempt.planRetry(error, this);
+    this.recordOutcome(attempt, await attempt.settleNow(() => attempt.fail(error, retry)));
+  }
+
+  /** Renews the lease of a job that came from `worker.getNextJob`, for the worker's `lockDuration`. Returns 1 or 0. */
+  async extendLock(token: string, _duration?: number): Promise<number> {
+    const attempt = this.#heldAttempt();
+    return attempt?.token === token && (await attempt.renewNow()) ? 1 : 0;
+  }
+
+  /** @internal Updates the fields after the broker has stored an attempt's result or error. */
+  recordOutcome({ error, settlement }: Attempt, state: api.JobState): void {
+    this.attemptsMade++;
+    if (isFinished({ state })) this.finishedOn = Date.now();
+    if (!error) return;
+    this.failedReason = error.message;
+    if (error.stack) this.stacktrace.push(error.stack);
+    if (settlement?.retryAfterMs) this.delay = settlement.retryAfterMs;
+  }
+
+  protected get connection(): Connection {
+    return this.#owner.connection;
+  }
+
+  protected get owner(): JobOwner {
+    return this.#owner;
+  }
+
+  /** The ID that the broker assigned, which differs from `id` if the job has a custom ID. */
+  protected get brokerId(): string {
+    return this.#brokerId;
+  }
+
+  protected get attempt(): Attempt | undefined {
+    return this.#attempt;
+  }
+
+  protected get keepLogLines(): number | undefined {
+    return undefined;
+  }
+
+  protected get reporter(): Reporter {
+    this.#reporter ??= new Reporter(this.connection, this.brokerId, this.#attempt, this.keepLogLines);
+    if (this.#attempt) this.#attempt.reporter = this.#reporter;
+    return this.#reporter;
+  }
+
+  protected read(view?: api.JobView): Promise<api.Job | undefined> {
+    return readJob(this.connection, this.brokerId, view);
+  }
+
+  protected children(): Promise<api.ChildValue[]> {
+    const request = { jobId: this.brokerId, pageSize: 1000 };
+    return this.connection.collect("GetChildrenValues", request, (page) => page.children);
+  }
+
+  protected childKey(child: api.ChildValue): string {
+    return child.key;
+  }
+
+  protected describeChildFailures(children: api.ChildValue[]): Record<string, string> {
+    return Object.fromEntries(
+      children.map((child) => [this.childKey(child), child.error?.message ?? describeReason(child.finishReason)]),
+    );
+  }
+
+  /** Runs a finished job again. The request is not resent, because that could run the job twice. */
+  protected async requeue(request: Init<api.RetryJobRequest>): Promise<void> {
+    if (request.ifState) await this.connection.require("job_controls");
+    await this.connection.callOnce("RetryJob", { ...request, jobId: this.brokerId });
+    if (request.resetAttempts) this.attemptsMade = 0;
+  }
+
+  /** Returns the attempt that this process holds. BullMQ accepts the token "0" for any attempt. */
+  protected lock(token: string | undefined): Attempt {
+    const attempt = this.#heldAttempt();
+    if (attempt && (!token || token === "0" || token === attempt.token)) return attempt;
+    const message = attempt
+      ? `Lock mismatch for job ${this.id}. Pass the token that the job was claimed with.`
+      : `Missing lock for job ${this.id}. Only the process that is running a job can move it.`;
+    throw new AnvilError({ code: status.FAILED_PRECONDITION, reason: "LEASE_LOST", message });
+  }
+
+  #heldAttempt(): Attempt | undefined {
+    return [this.#attempt, claimedAttempts.get(this.brokerId)].find((attempt) => attempt?.isHeld);
+  }
+
+  /** A failed child can still block its parent. A token that cannot read the job assumes that none does. */
+  async #isBlocked(): Promise<boolean> {
+    return Boolean((await this.read(api.JobView.BASIC).catch(() => undefined))?.pendingChildren);
+  }
+}

@@ -1,0 +1,107 @@
+import { setImmediate as nextIteration } from "node:timers/promises";
+import { Deferred } from "../async";
+import { hasReason, isTransient } from "../errors";
+import type { JobLogLine } from "../generated/api";
+import { truncate } from "../payloads";
+import { chunks } from "../transport/batches";
+import type { Init } from "../transport/codec";
+import type { Connection } from "../transport/connection";
+import type { Attempt } from "../worker/attempt";
+
+const MAX_PROGRESS_BYTES = 64 << 10;
+const MAX_LINE_LENGTH = 4 << 10;
+const MAX_LINES_PER_REQUEST = 100;
+export const MAX_STORED_LINES = 1000;
+
+class Batch {
+  progressJson: string | undefined;
+  readonly lines: Init<JobLogLine>[] = [];
+  /** Number of lines that were logged, including those that newer ones have displaced. */
+  logged = 0;
+  /** Resolves to the job's number of lines. */
+  readonly stored = new Deferred<number>();
+}
+
+/** Stores one job's progress and log lines. Calls that arrive while a request is in flight share the next one. */
+export class Reporter {
+  /** Resolves once every report has been stored or has failed. It is unset while there is none. */
+  pending: Promise<void> | undefined;
+  #next: Batch | undefined;
+
+  constructor(
+    private readonly connection: Connection,
+    private readonly jobId: string,
+    private readonly attempt: Attempt | undefined,
+    private readonly keepLines: number | undefined,
+  ) {}
+
+  async progress(json: string): Promise<void> {
+    if (Buffer.byteLength(json) > MAX_PROGRESS_BYTES) throw new RangeError("progress: must be at most 64 KiB of JSON");
+    const batch = this.#batch();
+    batch.progressJson = json;
+    await batch.stored.promise;
+  }
+
+  /** Resolves to the number of lines up to and including this one. */
+  async log(line: string): Promise<number> {
+    const batch = this.#batch();
+    batch.lines.push({ atMs: Date.now(), level: "info", line: truncate(String(line), MAX_LINE_LENGTH) });
+    if (batch.lines.length > MAX_STORED_LINES) batch.lines.shift();
+    const position = ++batch.logged;
+    const count = (await batch.stored.promise) - batch.logged + position;
+    return Math.min(Math.max(count, position), this.keepLines ?? MAX_STORED_LINES);
+  }
+
+  #batch(): Batch {
+    this.pending ??= this.#run();
+    this.#next ??= new Batch();
+    return this.#next;
+  }
+
+  async #run(): Promise<void> {
+    await nextIteration();
+    for (let batch = this.#next; batch; batch = this.#next) {
+      this.#next = undefined;
+      try {
+        batch.stored.resolve(await this.#send(batch));
+      } catch (error) {
+        if (!this.attempt) {
+          batch.stored.reject(error);
+          continue;
+        }
+        // Processors often do not await reports, so a rejection would end the process. The worker reports a lost lease.
+        if (!this.attempt.interruption && !hasReason(error, "LEASE_LOST", "JOB_NOT_FOUND", "CLOSED")) {
+          process.emitWarning(`Progress or log lines of job ${this.jobId} were not stored: ${error}`, "AnvilMQWarning");
+        }
+        batch.stored.resolve(0);
+      }
+    }
+    this.pending = undefined;
+  }
+
+  async #send({ progressJson, lines }: Batch): Promise<number> {
+    const { connection, jobId, attempt, keepLines } = this;
+    // An interrupted attempt keeps using its token, so that it cannot overwrite the progress of its successor.
+    const hasLease = attempt && (!attempt.settlement || attempt.interruption);
+    if (!hasLease || keepLines !== undefined) await connection.require("job_controls");
+    const target = hasLease ? { jobId, leaseToken: attempt.leaseToken } : { jobId, withoutLease: true };
+    let count = 0;
+    for (const chunk of chunks(lines, MAX_LINES_PER_REQUEST)) {
+      const request = { ...target, lines: chunk, keepLines };
+      count = (await this.#persist(() => connection.call("AppendJobLogs", request))).lineCount;
+    }
+    if (progressJson) await this.#persist(() => connection.call("ReportProgress", { ...target, progressJson }));
+    return count;
+  }
+
+  /** Keeps trying during an outage for as long as the attempt has its lease. */
+  async #persist<T>(send: () => Promise<T>): Promise<T> {
+    for (;;) {
+      try {
+        return await send();
+      } catch (error) {
+        if (!isTransient(error) || !this.attempt?.isHeld || performance.now() > this.attempt.expiresAt) throw error;
+      }
+    }
+  }
+}

@@ -1,0 +1,261 @@
+import { status } from "@grpc/grpc-js";
+import { notify } from "../async";
+import { AnvilError, hasReason, ignoreNotFound } from "../errors";
+import * as api from "../generated/api";
+import { type Spec, toDelay } from "../job-options";
+import { checkFinishedState, type FinishedState, type JobProgress } from "../jobs/base";
+import { Reporter } from "../jobs/reporter";
+import { toJson, type Untyped } from "../payloads";
+import { JobProducer } from "../producer/adds";
+import type { FlowNode } from "../producer/flow-nodes";
+import { FlowWriter } from "../producer/flows";
+import { MAX_BATCH_ITEMS } from "../transport/batches";
+import type { Init, Request } from "../transport/codec";
+import { specFeatures } from "../transport/features";
+import { anything, check, duration, integer, milliseconds, shape, text } from "../validation";
+import { QueueGetters } from "./getters";
+
+/** Settings that the broker stores. They apply to every client of the queue. */
+export interface QueueSettings {
+  /** Maximum number of completed jobs to keep. */
+  keepCompleted?: number;
+  /** Maximum number of failed and cancelled jobs to keep. */
+  keepFailed?: number;
+  /** A grouped job cannot start until this long after its `orderMs`. */
+  orderingDelayMs?: number;
+  /** Maximum number of active jobs per group. */
+  groupConcurrency?: number;
+  /** The queue that receives a follow-up job with the same payload whenever a job fails permanently. */
+  deadLetterQueue?: string;
+  /** Name of the follow-up job. Each of the two defaults to the failed job's value. Set both to "" to stop follow-ups. */
+  deadLetterJob?: string;
+}
+
+export interface RetryJobsOptions {
+  /** Defaults to "failed". */
+  state?: FinishedState;
+  /** Retry only the jobs that finished by this time. */
+  timestamp?: number;
+  /** BullMQ's batch size, which has no effect here. */
+  count?: number;
+}
+
+const string = check("a string", (value) => typeof value === "string" && value.isWellFormed());
+const checkSettings = shape<QueueSettings>({
+  keepCompleted: integer(1),
+  keepFailed: integer(1),
+  orderingDelayMs: milliseconds,
+  groupConcurrency: integer(1),
+  deadLetterQueue: string,
+  deadLetterJob: string,
+});
+const checkRetryJobs = shape<RetryJobsOptions>({ state: checkFinishedState, timestamp: milliseconds, count: anything });
+
+/** The methods that change a queue, which the client's `Queue` shares with the one in the BullMQ layer. */
+export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]>> extends QueueGetters<J, Events> {
+  readonly #producer = new JobProducer(this.connection);
+  readonly #flows = new FlowWriter(this.connection);
+
+  /** Stops deliveries to all workers. Jobs that they already hold can finish. */
+  async pause(): Promise<void> {
+    await this.connection.call("PauseQueue", { queue: this.brokerName });
+    notify(this, "paused");
+  }
+
+  async resume(): Promise<void> {
+    await this.connection.call("ResumeQueue", { queue: this.brokerName }).catch(ignoreNotFound);
+    notify(this, "resumed");
+  }
+
+  /** Changes the given settings and keeps the others. */
+  async configure(settings: QueueSettings): Promise<void> {
+    checkSettings(settings, "settings");
+    const { keepCompleted, keepFailed, ...others } = settings;
+    if (settings.deadLetterQueue || settings.deadLetterJob) await this.connection.require("dead_letters");
+    await this.update({ maxCompleted: keepCompleted, maxFailed: keepFailed, ...others });
+  }
+
+  /** Limits the number of active jobs across all workers. Use 0 to remove the limit. */
+  async setGlobalConcurrency(concurrency: number): Promise<void> {
+    integer(0)(concurrency, "concurrency");
+    await this.update({ maxActive: concurrency });
+  }
+
+  async removeGlobalConcurrency(): Promise<void> {
+    await this.update({ maxActive: 0 });
+  }
+
+  async removeGlobalRateLimit(): Promise<void> {
+    await this.update({ rateLimit: { max: 0 } });
+  }
+
+  /** Keeps all workers from starting jobs for this many milliseconds. */
+  async rateLimit(durationMs: number): Promise<void> {
+    duration(durationMs, "duration");
+    const request = { queue: this.brokerName, durationMs: toDelay(durationMs) };
+    if (await this.connection.call("RateLimitFor", request).catch(ignoreNotFound)) return;
+    // An empty update creates the queue.
+    await this.update({});
+    await this.connection.call("RateLimitFor", request);
+  }
+
+  /** Ends `rateLimit`, and starts a new window for the workers' limiters. Returns 1 if jobs were being held back. */
+  async removeRateLimitKey(): Promise<number> {
+    const wasLimited = (await this.getRateLimitTtl()) > 0;
+    const request = { queue: this.brokerName, durationMs: 0, resetWorkerLimits: true };
+    await this.connection.call("RateLimitFor", request).catch(ignoreNotFound);
+    return wasLimited ? 1 : 0;
+  }
+
+  /** Releases a deduplication ID, so that the next job with it is added. Returns 1 if it was in use, and otherwise 0. */
+  async removeDeduplicationKey(deduplicationId: string): Promise<number> {
+    text(deduplicationId, "id");
+    const request = { queue: this.brokerName, deduplicationId };
+    return (await this.connection.callOnce("ReleaseDeduplication", request).catch(ignoreNotFound))?.released ? 1 : 0;
+  }
+
+  /** Deletes a job and its descendants. Returns 0 if any of them is running, and otherwise 1. */
+  async remove(id: string, { removeChildren = true } = {}): Promise<number> {
+    const job = await this.find(id, api.JobView.BASIC);
+    if (job?.childCount && !removeChildren) {
+      throw new TypeError("options.removeChildren: must be true, because a job is always removed with its children");
+    }
+    try {
+      if (job) await this.connection.call("DeleteJob", { jobId: job.jobId, allowMissing: true });
+    } catch (error) {
+      if (hasReason(error, "JOB_ACTIVE")) return 0;
+      throw error;
+    }
+    notify(this, "removed", id);
+    return 1;
+  }
+
+  async updateJobProgress(id: string, progress: JobProgress): Promise<void> {
+    await (await this.#reporter(id)).progress(toJson(progress, "progress"));
+    notify(this, "progress", id, progress);
+  }
+
+  /** Appends a line to a job's log, keeps the last `keepLogs` lines, and returns the number of lines. */
+  async addJobLog(id: string, line: string, keepLogs?: number): Promise<number> {
+    return (await this.#reporter(id, keepLogs || undefined)).log(line);
+  }
+
+  /** Ends the delay of every delayed job. */
+  async promoteJobs(_options?: { count?: number }): Promise<void> {
+    await this.connection
+      .collect("PromoteJobs", { filter: { queue: this.brokerName } }, () => [])
+      .catch(ignoreNotFound);
+  }
+
+  /** Waits for pending adds, and then disconnects. */
+  async close(): Promise<void> {
+    await Promise.all([this.#producer.close(), this.#flows.close()]);
+    this.connection.close();
+  }
+
+  /** Adds a job, or a child of an existing job, and returns the broker's ID for it. */
+  protected addOne(job: Spec | FlowNode): Promise<string> {
+    return "job" in job ? this.#flows.add(job).then(({ jobId }) => jobId) : this.#producer.add(job);
+  }
+
+  /** Adds the independent jobs in atomic batches, and then the children of existing jobs. */
+  protected async addMany(jobs: (Spec | FlowNode)[]): Promise<string[]> {
+    const children = jobs.filter((job) => "job" in job);
+    if (!children.length) return this.#producer.addBulk(jobs as Spec[]);
+    const ids = (await this.#producer.addBulk(jobs.filter((job): job is Spec => !("job" in job)))).values();
+    const childIds = (await this.#flows.addBulk(children)).map(({ jobId }) => jobId).values();
+    return jobs.map((job) => ("job" in job ? childIds : ids).next().value as string);
+  }
+
+  protected async update(config: Init<api.QueueConfig>): Promise<void> {
+    await this.connection.call("UpdateQueue", { queue: this.brokerName, config });
+  }
+
+  protected async limitRate(max: number, windowMs: number, strict: boolean): Promise<void> {
+    integer(0)(max, "max");
+    milliseconds(windowMs, "duration");
+    if (strict) await this.connection.require("strict_rate_limits");
+    await this.update({ rateLimit: { max, windowMs, strict } });
+  }
+
+  /** Returns the number of jobs that were skipped. A request is not resent, because that could run a job twice. */
+  protected async retryAll(
+    options: RetryJobsOptions,
+    { keepAttempts = false, cancelled = false } = {},
+  ): Promise<number> {
+    checkRetryJobs(options, "options");
+    if (keepAttempts) await this.connection.require("job_controls");
+    const failed = cancelled ? [api.JobState.FAILED, api.JobState.CANCELLED] : [api.JobState.FAILED];
+    const states = options.state === "completed" ? [api.JobState.COMPLETED] : failed;
+    const filter = { queue: this.brokerName, states, finishedBeforeAtMs: options.timestamp && options.timestamp + 1 };
+    let pageToken = "";
+    let skipped = 0;
+    do {
+      const page = await this.connection
+        .callOnce("RetryJobs", { filter, keepAttempts, pageToken })
+        .catch(ignoreNotFound);
+      pageToken = page?.nextPageToken ?? "";
+      skipped += page?.skippedCount ?? 0;
+    } while (pageToken);
+    return skipped;
+  }
+
+  protected async drainJobs(request: Request<"DrainQueue">): Promise<void> {
+    if (request.includeStarted) await this.connection.require("job_controls");
+    await this.connection.collect("DrainQueue", { ...request, queue: this.brokerName }, () => []).catch(ignoreNotFound);
+  }
+
+  /** Removes up to `limit` jobs that are older than `grace` milliseconds, and returns the broker's responses. */
+  protected async cleanJobs(
+    grace: number,
+    limit: number,
+    selection: Request<"CleanQueue">,
+  ): Promise<api.CleanQueueResponse[]> {
+    milliseconds(grace, "grace");
+    integer(0, Number.MAX_SAFE_INTEGER)(limit, "limit");
+    const request = { ...selection, queue: this.brokerName, olderThanMs: grace, pageToken: "", limit: 0 };
+    const pages: api.CleanQueueResponse[] = [];
+    let remaining = limit || Infinity;
+    do {
+      request.limit = Math.min(remaining, MAX_BATCH_ITEMS);
+      // Resending after a lost response could remove more jobs than the limit allows.
+      const page = await this.connection.callOnce("CleanQueue", request).catch(ignoreNotFound);
+      if (!page) break;
+      pages.push(page);
+      remaining -= page.removedCount;
+      request.pageToken = page.nextPageToken;
+    } while (request.pageToken && remaining > 0);
+    return pages;
+  }
+
+  protected async removeEverything(force: boolean | undefined, removeSchedulers: boolean | undefined): Promise<void> {
+    if (removeSchedulers) await this.connection.require("job_controls");
+    const request = { queue: this.brokerName, confirm: this.brokerName, force, removeSchedulers };
+    await this.connection.collect("ObliterateQueue", request, () => []).catch(ignoreNotFound);
+  }
+
+  protected async findScheduler(name: string): Promise<api.Scheduler | undefined> {
+    text(name, "id");
+    return (await this.connection.call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler ?? undefined;
+  }
+
+  protected listSchedulers(): Promise<api.Scheduler[]> {
+    return this.connection.collect("ListSchedulers", { queue: this.brokerName }, (page) => page.schedulers);
+  }
+
+  protected async storeScheduler(name: string, spec: Init<api.SchedulerSpec>): Promise<api.UpsertSchedulerResponse> {
+    await this.connection.require(...specFeatures([spec.job ?? {}]));
+    if (spec.concurrencyPolicy === api.ConcurrencyPolicy.COALESCE) await this.connection.require("job_controls");
+    return this.connection.call("UpsertScheduler", { scheduler: { name, spec } });
+  }
+
+  async getJobSchedulersCount(): Promise<number> {
+    return (await this.listSchedulers()).length;
+  }
+
+  async #reporter(id: string, keepLines?: number): Promise<Reporter> {
+    const job = await this.find(id, api.JobView.BASIC);
+    if (job) return new Reporter(this.connection, job.jobId, undefined, keepLines);
+    throw new AnvilError({ code: status.NOT_FOUND, reason: "JOB_NOT_FOUND", message: `Missing key for job ${id}.` });
+  }
+}

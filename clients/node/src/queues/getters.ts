@@ -1,0 +1,212 @@
+import { EventEmitter } from "node:events";
+import { ignoreNotFound } from "../errors";
+import * as api from "../generated/api";
+import { checkFinishedState, type FinishedState, type JobFields } from "../jobs/base";
+import { findJob } from "../jobs/lookup";
+import type { Untyped } from "../payloads";
+import { MAX_BATCH_ITEMS } from "../transport/batches";
+import type { Request } from "../transport/codec";
+import { Connection } from "../transport/connection";
+import { type BaseOptions, readSettings } from "../transport/settings";
+import { text } from "../validation";
+import { selectRange, toExclusiveEnd } from "./ranges";
+
+/** The states that have a method of their own, such as `getFailed`. */
+type ListedState = "waiting" | "prioritized" | "delayed" | "active" | "waiting-children" | "completed" | "failed";
+
+export interface Metrics {
+  /** `count` is the total. The current minute, which started at `prevTS`, has `count` minus `prevCount` jobs. */
+  meta: { count: number; prevTS: number; prevCount: number };
+  /** One count per finished minute, newest first. */
+  data: number[];
+  count: number;
+}
+
+const METRICS_HISTORY_MS = 86_400_000;
+
+/** The methods that read a queue, which the client's `Queue` shares with the one in the BullMQ layer. */
+export abstract class QueueGetters<J, Events extends Record<keyof Events, Untyped[]>> extends EventEmitter<Events> {
+  /** @internal The queue's jobs and the Bull Board adapter share this connection. */
+  readonly connection: Connection;
+
+  /** @param brokerName The broker's name for the queue, which includes any prefix. */
+  constructor(
+    readonly brokerName: string,
+    connection: BaseOptions["connection"],
+  ) {
+    super();
+    this.connection = new Connection(readSettings(connection));
+  }
+
+  abstract getJobs(states: ListedState, start?: number, end?: number, asc?: boolean): Promise<J[]>;
+
+  /** Returns the total number of jobs in the given states. */
+  abstract getJobCountByTypes(...states: ListedState[]): Promise<number>;
+
+  protected abstract toJob(brokerId: string, fields: JobFields): J;
+
+  /** Returns the job, or undefined if it is not in this queue. */
+  async getJob(id: string): Promise<J | undefined> {
+    const job = await this.find(id);
+    return job && this.toJob(job.jobId, job);
+  }
+
+  getWaiting(start = 0, end = -1): Promise<J[]> {
+    return this.getJobs("waiting", start, end, true);
+  }
+
+  getPrioritized(start = 0, end = -1): Promise<J[]> {
+    return this.getJobs("prioritized", start, end, true);
+  }
+
+  getDelayed(start = 0, end = -1): Promise<J[]> {
+    return this.getJobs("delayed", start, end, true);
+  }
+
+  getActive(start = 0, end = -1): Promise<J[]> {
+    return this.getJobs("active", start, end, true);
+  }
+
+  getWaitingChildren(start = 0, end = -1): Promise<J[]> {
+    return this.getJobs("waiting-children", start, end, true);
+  }
+
+  getCompleted(start = 0, end = -1): Promise<J[]> {
+    return this.getJobs("completed", start, end, false);
+  }
+
+  getFailed(start = 0, end = -1): Promise<J[]> {
+    return this.getJobs("failed", start, end, false);
+  }
+
+  /** Returns the number of jobs that are neither running nor finished. */
+  count(): Promise<number> {
+    return this.getJobCountByTypes("waiting", "prioritized", "delayed", "waiting-children");
+  }
+
+  getWaitingCount(): Promise<number> {
+    return this.getJobCountByTypes("waiting");
+  }
+
+  getPrioritizedCount(): Promise<number> {
+    return this.getJobCountByTypes("prioritized");
+  }
+
+  getDelayedCount(): Promise<number> {
+    return this.getJobCountByTypes("delayed");
+  }
+
+  getActiveCount(): Promise<number> {
+    return this.getJobCountByTypes("active");
+  }
+
+  getWaitingChildrenCount(): Promise<number> {
+    return this.getJobCountByTypes("waiting-children");
+  }
+
+  getCompletedCount(): Promise<number> {
+    return this.getJobCountByTypes("completed");
+  }
+
+  getFailedCount(): Promise<number> {
+    return this.getJobCountByTypes("failed");
+  }
+
+  /** Returns a range of log lines, as in `getJobs`, and the total number of lines. */
+  async getJobLogs(id: string, start = 0, end = -1, asc = true): Promise<{ logs: string[]; count: number }> {
+    const jobId = (await this.find(id, api.JobView.BASIC))?.jobId ?? id;
+    const lines = await this.connection.collect("ListJobLogs", { jobId }, (page) => page.lines);
+    return { logs: selectRange(lines, start, end, asc).map(({ line }) => line), count: lines.length };
+  }
+
+  /** Returns the ID of the job that holds a deduplication ID. */
+  async getDeduplicationJobId(deduplicationId: string): Promise<string | null> {
+    text(deduplicationId, "id");
+    const request = { queue: this.brokerName, deduplicationId };
+    const jobId = (await this.connection.call("GetDeduplication", request).catch(ignoreNotFound))?.jobId;
+    return jobId ? (await this.find(jobId, api.JobView.BASIC))?.customId || jobId : null;
+  }
+
+  async isPaused(): Promise<boolean> {
+    return (await this.describe())?.config?.paused ?? false;
+  }
+
+  /** Returns whether the queue has as many active jobs as its global concurrency allows. */
+  async isMaxed(): Promise<boolean> {
+    const queue = await this.describe();
+    return (queue?.counts?.active ?? 0) >= (queue?.config?.maxActive || Infinity);
+  }
+
+  async getGlobalConcurrency(): Promise<number | null> {
+    return (await this.describe())?.config?.maxActive || null;
+  }
+
+  async getGlobalRateLimit(): Promise<{ max: number; duration: number } | null> {
+    const limit = (await this.describe())?.config?.rateLimit;
+    return limit?.max ? { max: limit.max, duration: limit.windowMs } : null;
+  }
+
+  /** Returns the milliseconds until a rate limit lets the next job start, or 0 if none is holding jobs back. */
+  async getRateLimitTtl(): Promise<number> {
+    return Math.max(0, ((await this.describe())?.rateLimitedUntilAtMs ?? 0) - Date.now());
+  }
+
+  /** Lists the connected workers. `age` is the number of seconds since one connected. */
+  async getWorkers(): Promise<Record<string, string>[]> {
+    const workers = await this.connection.collect("ListWorkers", { queue: this.brokerName }, (page) => page.workers);
+    return workers.map(({ identity, connectedAtMs }) => ({
+      id: identity?.workerId ?? "",
+      name: identity?.name ?? "",
+      addr: identity?.pod ?? "",
+      age: String(Math.floor((Date.now() - connectedAtMs) / 1000)),
+    }));
+  }
+
+  async getWorkersCount(): Promise<number> {
+    return (await this.getWorkers()).length;
+  }
+
+  /** Returns the numbers of jobs that finished per minute since the broker started, for up to 24 hours. */
+  async getMetrics(state: FinishedState, start = 0, end = -1): Promise<Metrics> {
+    checkFinishedState(state, "type");
+    const request = { queue: this.brokerName, startAtMs: Date.now() - METRICS_HISTORY_MS };
+    const points = (await this.connection.call("GetQueueMetrics", request).catch(ignoreNotFound))?.points ?? [];
+    const [current = 0, ...history] = points.map((point) => point[state]).reverse();
+    const prevCount = history.reduce((total, count) => total + count, 0);
+    return {
+      meta: { count: prevCount + current, prevCount, prevTS: points.at(-1)?.atMs ?? 0 },
+      data: selectRange(history, start, end, true),
+      count: history.length,
+    };
+  }
+
+  /** Resolves once the broker responds. Calling this is optional. */
+  async waitUntilReady(): Promise<void> {
+    await this.connection.call("GetServerInfo", {});
+  }
+
+  protected find(id: string, view?: api.JobView): Promise<api.Job | undefined> {
+    return findJob(this.connection, this.brokerName, id, view);
+  }
+
+  protected async describe(options: Request<"GetQueue"> = {}): Promise<api.Queue | undefined> {
+    const request = { ...options, queue: this.brokerName };
+    return (await this.connection.call("GetQueue", request).catch(ignoreNotFound))?.queue ?? undefined;
+  }
+
+  /** Returns an inclusive range of the queue's jobs. */
+  protected async list(query: Request<"ListJobs">, start: number, end: number): Promise<api.Job[]> {
+    const stop = toExclusiveEnd(start, end);
+    const filter = { ...query.filter, queue: this.brokerName };
+    const request = { view: api.JobView.FULL, ...query, filter, pageSize: Math.min(stop, MAX_BATCH_ITEMS) };
+    const jobs: api.Job[] = [];
+    let position = 0;
+    for await (const page of this.connection.pages("ListJobs", request)) {
+      for (const job of page.jobs) {
+        if (position >= start) jobs.push(job);
+        if (++position >= stop) return jobs;
+      }
+    }
+    return jobs;
+  }
+}

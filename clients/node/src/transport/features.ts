@@ -1,0 +1,38 @@
+import { status } from "@grpc/grpc-js";
+import { AnvilError } from "../errors";
+import type { JobPolicy, JobSpec } from "../generated/api";
+import type { Init } from "./codec";
+
+/** The features that older brokers lack, each with what it means to a user of this client. */
+const FEATURES = {
+  custom_ids: "jobId",
+  dead_letters: "a dead-letter setting",
+  job_controls: "this call",
+  parent_ids: "the parent option",
+  priority_filters: "this call",
+  retention_counts: "a count or false in removeOnComplete or removeOnFail",
+  strict_rate_limits: "a strict rate limit",
+  worker_settings: "a worker's limiter, lockDuration or maxStalledCount",
+};
+export type Feature = keyof typeof FEATURES;
+
+export function missingFeature(feature: Feature): AnvilError {
+  const message = `${FEATURES[feature]} needs a broker with the ${feature} feature. Upgrade the broker.`;
+  return new AnvilError({ code: status.UNIMPLEMENTED, message });
+}
+
+export function policyFeatures(policy: Init<JobPolicy> | null | undefined): Feature[] {
+  if (!policy) return [];
+  const hasCount = (policy.keepCompleted ?? policy.keepFailed) !== undefined;
+  return hasCount || policy.retainCompletedMs === -1 || policy.retainFailedMs === -1 ? ["retention_counts"] : [];
+}
+
+/** Returns the features that are needed to add these jobs. */
+export function specFeatures(specs: Init<JobSpec>[]): Feature[] {
+  const features = new Set<Feature>();
+  for (const { customId, policy } of specs) {
+    if (customId) features.add("custom_ids");
+    if (policy) for (const feature of policyFeatures(policy)) features.add(feature);
+  }
+  return [...features];
+}

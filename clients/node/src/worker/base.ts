@@ -1,0 +1,390 @@
+import { randomUUID } from "node:crypto";
+import { EventEmitter } from "node:events";
+import { hostname } from "node:os";
+import { status } from "@grpc/grpc-js";
+import { Deferred, notify, notifyDisconnected } from "../async";
+import { AnvilError, closedError, describeFailure } from "../errors";
+import * as api from "../generated/api";
+import { toDelay } from "../job-options";
+import type { JobBase, JobFields } from "../jobs/base";
+import type { Untyped } from "../payloads";
+import { Connection } from "../transport/connection";
+import { readSettings } from "../transport/settings";
+import { boolean, duration } from "../validation";
+import type { Attempt, Holder } from "./attempt";
+import { Claims } from "./claims";
+import { checkConcurrency, toHolderSettings, toSessionOptions, type WorkerOptions } from "./options";
+import { MAX_WAIT_MS, Prefetch } from "./prefetch";
+import { Session } from "./session";
+
+export type AnyProcessor<J> = (job: J, token: string, signal: AbortSignal) => unknown;
+
+const HISTORY_TIMEOUT_MS = 1000;
+
+/** The ID starts with the host or pod name, because attempts keep only the ID after their worker has gone. */
+function newWorkerId(): string {
+  const host = hostname()
+    .replace(/[^a-z\d.-]/gi, "")
+    .slice(0, 100)
+    .replace(/^[.-]+|[.-]+$/g, "");
+  return `${host || "worker"}-${randomUUID().slice(-12)}`;
+}
+
+/** The job loop that the client's `Worker` shares with the one in the BullMQ layer. */
+export abstract class WorkerBase<
+  J extends JobBase<Untyped, Untyped, string, Untyped>,
+  Events extends Record<keyof Events, Untyped[]>,
+> extends EventEmitter<Events> {
+  readonly id: string = newWorkerId();
+  /** @internal The worker's jobs share this connection. */
+  readonly connection: Connection;
+  readonly #queue: string;
+  readonly #processor: AnyProcessor<J> | undefined;
+  readonly #session: Session;
+  readonly #claims: Claims;
+  readonly #prefetch: Prefetch;
+  readonly #waiting: Attempt[] = [];
+  readonly #ready = new Deferred();
+  #concurrency: number;
+  #busySlots = 0;
+  #connected: Promise<void> | undefined;
+  #idle: Deferred | undefined;
+  #started = false;
+  #paused = false;
+  #drained = false;
+  #closing = false;
+  #forced = false;
+  #canReadJobs = true;
+  #closeDeadline: number | undefined;
+
+  /** The options must have been checked. `queue` is the broker's name for the queue. */
+  constructor(queue: string, processor: AnyProcessor<J> | undefined, options: WorkerOptions) {
+    super();
+    this.#queue = queue;
+    this.#processor = processor;
+    this.#concurrency = options.concurrency ?? 1;
+    // A prefetched job would count toward the rate limit before it starts.
+    this.#prefetch = new Prefetch(this.#concurrency, options.limiter ? 0 : (options.prefetch ?? undefined));
+    this.connection = new Connection(readSettings(options.connection));
+    const holder: Holder = {
+      ...toHolderSettings(options),
+      connection: this.connection,
+      maxResultBytes: () => this.#session.maxFrameBytes,
+      forget: (attempt) => {
+        this.#session.held.delete(attempt.leaseToken);
+        this.#claims.forget(attempt);
+      },
+      onError: (error) => notify(this, "error", error),
+    };
+    const sessionOptions = toSessionOptions(this.id, queue, options, processor !== undefined);
+    this.#claims = new Claims(holder, sessionOptions);
+    this.#session = new Session(this.connection, holder, sessionOptions, {
+      capacity: () =>
+        this.#started && !this.#paused
+          ? this.#concurrency + this.#prefetch.count - this.#busySlots - this.#waiting.length
+          : 0,
+      onOpen: () => {
+        this.#ready.resolve();
+        notify(this, "ready");
+      },
+      onOutage: (error) => notifyDisconnected(this, error),
+      onDeliveries: (attempts) => this.#onDeliveries(attempts),
+      onSettled: (attempt, state) => this.#onSettled(attempt, state),
+      onLeaseLost: ({ job, interruption }) => job && this.onInterrupted(job, interruption as AnvilError),
+      onRenewed: (attempts) => this.#onRenewed(attempts),
+      onNotices: (stalls, failures) => this.#onNotices(stalls, failures),
+      onRoundTrip: (elapsedMs) => this.#prefetch.recordRoundTrip(elapsedMs),
+      onDrainRequested: () => void this.close(),
+      onActivity: () => this.#onActivity(),
+    });
+  }
+
+  /** Maximum number of jobs that run at once. Lowering it does not interrupt any. */
+  get concurrency(): number {
+    return this.#concurrency;
+  }
+
+  set concurrency(concurrency: number) {
+    checkConcurrency(concurrency, "concurrency");
+    this.#concurrency = concurrency;
+    this.#prefetch.concurrency = concurrency;
+    this.#fillSlots();
+    this.#session.updateCredit();
+  }
+
+  /** Connects if necessary, and resolves once the worker has connected. This does not start it. */
+  waitUntilReady(): Promise<void> {
+    this.connect().catch(() => {});
+    return this.#ready.promise;
+  }
+
+  isRunning(): boolean {
+    return this.#started && !this.connection.closed;
+  }
+
+  isPaused(): boolean {
+    return this.#paused;
+  }
+
+  /** Stops taking jobs, and waits for the running ones unless `doNotWaitActive` is set. Other workers are not affected. */
+  async pause(doNotWaitActive = false): Promise<void> {
+    if (this.#paused) return;
+    this.#paused = true;
+    this.#releaseWaiting(performance.now());
+    this.#session.updateCredit();
+    if (!doNotWaitActive && !this.#isIdle()) {
+      this.#idle = new Deferred();
+      await this.#idle.promise;
+    }
+    notify(this, "paused");
+  }
+
+  async resume(): Promise<void> {
+    if (!this.#paused) return;
+    this.#paused = false;
+    this.#idle?.resolve();
+    this.#session.updateCredit();
+    notify(this, "resumed");
+  }
+
+  /** Keeps all of the queue's workers from starting jobs for this many milliseconds. */
+  async rateLimit(durationMs: number): Promise<void> {
+    duration(durationMs, "duration");
+    await this.connection.call("RateLimitFor", { queue: this.#queue, durationMs: toDelay(durationMs) });
+  }
+
+  /** Aborts the signal of a job that this worker is running, and returns whether it has the job. */
+  cancelJob(jobId: string, reason?: string): boolean {
+    const attempt = [...this.#session.held.values()].find(({ job }) => job?.id === jobId);
+    attempt?.abort(reason);
+    return attempt !== undefined;
+  }
+
+  /** Aborts the signals of all jobs that this worker is running. */
+  cancelAllJobs(reason?: string): void {
+    for (const attempt of this.#session.held.values()) if (attempt.job) attempt.abort(reason);
+  }
+
+  /**
+   * Stops taking jobs, waits for the running ones and reports their outcomes.
+   *
+   * @param force Abort the running jobs and return them to the queue. This also speeds up an earlier call.
+   */
+  async close(force = false): Promise<void> {
+    boolean(force, "force");
+    if (!this.#closing) {
+      this.#closing = true;
+      notify(this, "closing", "closing queue");
+    }
+    this.#claims.close();
+    this.#session.drain();
+    this.#releaseWaiting(performance.now());
+    if (force) {
+      this.#forced = true;
+      for (const attempt of this.#session.held.values()) {
+        if (attempt.settlement) continue;
+        if (this.abandonsJobs) this.#session.held.delete(attempt.leaseToken);
+        else this.#release(attempt, "the worker was closed");
+        attempt.interrupt("CLOSED", "the worker was closed");
+      }
+    }
+    this.#disconnectIfDrained();
+    // A fatal error is reported by `run` or by the error event.
+    await this.connect().catch(() => {});
+  }
+
+  protected abstract toJob(brokerId: string, fields: JobFields, attempt?: Attempt): J;
+
+  /** Whether a forced close leaves the running jobs to stall, instead of returning them to the queue. */
+  protected get abandonsJobs(): boolean {
+    return false;
+  }
+
+  protected onInterrupted(job: J, error: AnvilError): void {
+    notify(this, "interrupted", job, error);
+  }
+
+  /** Opens the session if necessary, and resolves when it has closed. */
+  protected connect(): Promise<void> {
+    this.#connected ??= this.#runSession();
+    return this.#connected;
+  }
+
+  /** Starts taking jobs, and resolves when the worker has closed. */
+  protected async start(): Promise<void> {
+    if (!this.#processor) throw new Error("No process function is defined. Pass a processor, or call getNextJob.");
+    this.#started = true;
+    this.#session.updateCredit();
+    await this.connect();
+  }
+
+  protected async claim(token: string, block: boolean, waitMs: number): Promise<J | undefined> {
+    if (this.#paused || this.#closing) return undefined;
+    const attempt = await this.#claims.next(token, block && this.#drained ? waitMs : 0);
+    if (!attempt) {
+      this.#onDrained();
+      return undefined;
+    }
+    this.#drained = false;
+    await this.#readHistory(attempt);
+    return this.#activate(attempt);
+  }
+
+  async #runSession(): Promise<void> {
+    try {
+      await this.#session.run();
+      this.#ready.reject(closedError());
+    } catch (error) {
+      this.#ready.reject(error);
+      throw error;
+    } finally {
+      this.connection.close();
+      this.#idle?.resolve();
+      notify(this, "closed");
+    }
+  }
+
+  #onDeliveries(attempts: Attempt[]): void {
+    this.#drained = false;
+    this.#waiting.push(...attempts);
+    this.#fillSlots();
+  }
+
+  #fillSlots(): void {
+    // Read the clock once. A job that has a free slot must not be released because an earlier one blocked the loop.
+    const now = performance.now();
+    while (this.#waiting.length && this.#busySlots < this.#concurrency) void this.#runSlot(this.#takeNext(now));
+  }
+
+  /** Runs jobs until none is waiting. A slot stays busy until its processor returns, even if the lease is lost. */
+  async #runSlot(first: Attempt | undefined): Promise<void> {
+    this.#busySlots++;
+    const processor = this.#processor as AnyProcessor<J>;
+    let now = performance.now();
+    for (
+      let attempt = first;
+      attempt;
+      attempt = this.#busySlots > this.#concurrency ? undefined : this.#takeNext(now)
+    ) {
+      const startedAt = now;
+      let result: unknown;
+      let failure: { thrown: unknown } | undefined;
+      try {
+        if (attempt.delivery.attempt > 1) await this.#readHistory(attempt);
+        if (this.#forced) break;
+        const job = this.#activate(attempt);
+        const signal = processor.length > 2 ? attempt.signal : undefined;
+        result = await processor(job, attempt.token, signal as AbortSignal);
+        job.returnvalue = result;
+      } catch (thrown) {
+        failure = { thrown };
+      }
+      // An outcome ends the lease, so progress and log lines go first.
+      if (attempt.reporter?.pending) await attempt.reporter.pending;
+      if (this.#forced) break;
+      if (attempt.moved && (await attempt.moved)) this.#session.held.delete(attempt.leaseToken);
+      else if (!failure) attempt.complete(result);
+      else if (!(await attempt.recordThrown(failure.thrown))) this.#session.held.delete(attempt.leaseToken);
+      if (this.#forced && attempt.interruption) break;
+      now = performance.now();
+      this.#prefetch.recordRun(now - startedAt);
+      this.#session.settle(attempt);
+    }
+    this.#busySlots--;
+  }
+
+  #activate(attempt: Attempt): J {
+    const job = this.toJob(attempt.jobId, attempt.delivery, attempt);
+    attempt.job = job;
+    notify(this, "active", job, "waiting");
+    return job;
+  }
+
+  /** Loads the errors of earlier attempts. The job runs without them if they cannot be read promptly. */
+  async #readHistory(attempt: Attempt): Promise<void> {
+    if (attempt.delivery.attempt < 2 || !this.#canReadJobs) return;
+    try {
+      const deadline = Date.now() + HISTORY_TIMEOUT_MS;
+      attempt.history = (await this.connection.callOnce("GetJob", { jobId: attempt.jobId }, deadline)).job ?? undefined;
+    } catch (error) {
+      if (error instanceof AnvilError && error.code === status.PERMISSION_DENIED) this.#canReadJobs = false;
+    }
+  }
+
+  #takeNext(now: number): Attempt | undefined {
+    this.#releaseWaiting(now);
+    return this.#waiting.shift();
+  }
+
+  /** Releases jobs from the front of the buffer until it starts with one that should still run here. */
+  #releaseWaiting(now: number): void {
+    for (let attempt = this.#waiting[0]; attempt; attempt = this.#waiting[0]) {
+      if (now - attempt.receivedAt > MAX_WAIT_MS) this.#prefetch.suspend();
+      else if (!this.#closing && !this.#paused && !attempt.interruption) return;
+      this.#waiting.shift();
+      this.#release(attempt, "the worker could not start this job");
+    }
+  }
+
+  #release(attempt: Attempt, reason: string): void {
+    attempt.release(reason);
+    this.#session.settle(attempt);
+  }
+
+  #onSettled(attempt: Attempt, state: api.JobState): void {
+    const job: J | undefined = attempt.job;
+    if (!job) return;
+    if (state === api.JobState.CANCELLED) attempt.interrupt("CANCEL_REQUESTED", "the job was cancelled");
+    if (state === api.JobState.CANCELLED || attempt.settlement?.outcome === api.SettleOutcome.RELEASE) {
+      if (attempt.interruption) this.onInterrupted(job, attempt.interruption);
+      return;
+    }
+    job.recordOutcome(attempt, state);
+    if (attempt.error) notify(this, "failed", job, attempt.error, "active");
+    else notify(this, "completed", job, job.returnvalue, "active");
+  }
+
+  #onRenewed(attempts: Attempt[]): void {
+    const jobIds = attempts.flatMap(({ job }) => job?.id ?? []);
+    if (jobIds.length) notify(this, "locksRenewed", { count: jobIds.length, jobIds });
+  }
+
+  #onNotices(stalls: api.Job[], failures: api.Job[]): void {
+    const stalled = [...stalls, ...failures.filter(({ finishReason }) => finishReason === api.FinishReason.STALLED)];
+    for (const id of new Set(stalled.map(({ jobId, customId }) => customId || jobId)))
+      notify(this, "stalled", id, "active");
+    for (const fields of failures) {
+      const job = this.toJob(fields.jobId, fields);
+      const reason = api.FinishReason[fields.finishReason];
+      const error = new AnvilError({
+        code: status.ABORTED,
+        reason,
+        message: job.failedReason || describeFailure(fields),
+      });
+      notify(this, "failed", job, error, "active");
+    }
+  }
+
+  #onActivity(): void {
+    this.#releaseWaiting(performance.now());
+    if (this.#session.starved) this.#onDrained();
+    if (this.#idle && this.#isIdle()) this.#idle.resolve();
+    this.#disconnectIfDrained();
+  }
+
+  #onDrained(): void {
+    if (this.#drained || this.#closing) return;
+    this.#drained = true;
+    notify(this, "drained");
+  }
+
+  #isIdle(): boolean {
+    return this.connection.closed || (!this.#busySlots && this.#session.idle);
+  }
+
+  #disconnectIfDrained(): void {
+    if (!this.#closing || (this.#busySlots && !this.#forced)) return;
+    this.#closeDeadline ??= this.connection.deadline();
+    if (this.#session.idle || Date.now() >= this.#closeDeadline) this.connection.close();
+  }
+}

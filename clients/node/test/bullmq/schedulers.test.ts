@@ -1,0 +1,103 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { eventually, HOUR, record, setup, succeed } from "./support";
+
+const YEARLY = "0 0 1 1 *";
+
+test("an interval runs at once, repeats up to its limit and uses its template", async (t) => {
+  const { queue, work } = setup(t, { defaultJobOptions: { attempts: 2 } });
+  const runs = record(work(succeed), "completed", (job) => [
+    job.name,
+    job.data,
+    job.opts.attempts,
+    job.priority,
+    job.repeatJobKey,
+  ]);
+  const job = await queue.upsertJobScheduler(
+    "my sync",
+    { every: 200, limit: 3 },
+    { name: "sync", data: { n: 1 }, opts: { priority: 4 } },
+  );
+  assert.deepEqual([job.name, job.repeatJobKey], ["sync", "my sync"]);
+  await eventually(() => runs.length >= 3);
+  await sleep(500);
+  assert.deepEqual(runs, Array(3).fill(["sync", { n: 1 }, 2, 4, "my sync"]));
+});
+
+test("repeating an upsert adds no run and keeps the next one", async (t) => {
+  const { queue, work } = setup(t);
+  const runs = record(work(succeed), "completed", (job) => [job.name, job.data]);
+  await queue.upsertJobScheduler("hourly", { every: HOUR });
+  await eventually(() => runs, [["hourly", {}]]);
+  const next = (await queue.getJobScheduler("hourly"))?.next as number;
+  assert.ok(next > Date.now() + 0.9 * HOUR);
+  await queue.upsertJobScheduler("hourly", { every: HOUR });
+  assert.deepEqual(
+    [(await queue.getJobScheduler("hourly"))?.next, await queue.getJobCountByTypes("waiting", "active", "completed")],
+    [next, 1],
+  );
+});
+
+test("a pattern runs at once only with immediately", async (t) => {
+  const { queue, work } = setup(t);
+  await queue.upsertJobScheduler("later", { pattern: YEARLY });
+  await queue.upsertJobScheduler("now", { pattern: YEARLY, immediately: true });
+  const runs = record(work(succeed), "completed", (job) => job.name);
+  await eventually(() => runs, ["now"]);
+});
+
+test("runs do not accumulate while the queue is paused", async (t) => {
+  const { queue } = setup(t);
+  await queue.pause();
+  await queue.upsertJobScheduler("digest", { every: 100 });
+  await sleep(600);
+  assert.equal(await queue.count(), 1);
+});
+
+test("schedulers are described, listed and removed within their own queue", async (t) => {
+  const [{ queue }, { queue: other }] = [setup(t), setup(t)];
+  const [startDate, endDate] = [Date.UTC(2090, 5), Date.UTC(2095, 0)];
+  const template = { data: { n: 1 }, opts: { attempts: 2 } };
+  await queue.upsertJobScheduler(
+    "report",
+    { pattern: YEARLY, tz: "Asia/Tokyo", startDate, endDate: new Date(endDate) },
+    template,
+  );
+  await other.upsertJobScheduler("report", { every: HOUR, startDate });
+  await queue.upsertJobScheduler("offset", { every: HOUR, offset: 5000 });
+  const next = Date.UTC(2090, 11, 31, 15);
+  assert.deepEqual(await queue.getJobScheduler("report"), {
+    key: "report",
+    name: "report",
+    pattern: YEARLY,
+    tz: "Asia/Tokyo",
+    startDate,
+    endDate,
+    next,
+    offset: 0,
+    iterationCount: 1,
+    template,
+  });
+  assert.equal((await other.getJobScheduler("report"))?.next, startDate);
+  assert.equal(((await queue.getJobScheduler("offset"))?.next as number) % HOUR, 5000);
+  assert.deepEqual(
+    (await queue.getJobSchedulers()).map(({ key }) => key),
+    ["report", "offset"],
+  );
+  assert.deepEqual(
+    (await queue.getJobSchedulers(0, 0, true)).map(({ key }) => key),
+    ["offset"],
+  );
+  assert.deepEqual([await queue.removeJobScheduler("report"), await queue.removeJobScheduler("report")], [true, false]);
+  assert.deepEqual([await queue.getJobScheduler("report"), await other.getJobSchedulersCount()], [undefined, 1]);
+});
+
+test("contradictory schedules are rejected", async (t) => {
+  const { queue } = setup(t);
+  await assert.rejects(queue.upsertJobScheduler("a", { pattern: YEARLY, every: HOUR }), /Both .pattern and .every/);
+  await assert.rejects(queue.upsertJobScheduler("a", {}), /Either .pattern or .every/);
+  await assert.rejects(queue.upsertJobScheduler("a", { every: HOUR, endDate: 1000 }), /End date must be greater/);
+  await assert.rejects(queue.upsertJobScheduler("a", { pattern: "never" }));
+  assert.equal(await queue.getJobSchedulersCount(), 0);
+});
