@@ -126,7 +126,7 @@ e2e-argocd: $(STAMP) ## Run only the Argo CD tests of e2e-cluster
 images: $(STAMP) ## Build the operator, broker and worker images (ARGS=--help)
 	@$(CLUSTER) images $(ARGS)
 
-demo: $(STAMP) ## Run a schedule and a worker on a kind cluster until Ctrl-C
+demo: $(STAMP) ## Run a graph, a schedule and a worker on a kind cluster until Ctrl-C
 	@$(CLUSTER) demo
 
 cluster: $(STAMP) ## Create or update a kind cluster with the chart installed (ARGS=down deletes it)

@@ -32,6 +32,7 @@ nav:
   - index.md
   - Tutorials:
       - tutorial/first-job.md
+      - tutorial/graphs.md
       - tutorial/flows.md
   - Jobs and queues:
       - howto/schedule-jobs.md

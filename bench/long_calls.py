@@ -15,17 +15,19 @@ from typing import Any
 
 from anvilmq.admin import Admin
 from anvilmq.cli.connections import Connection, open_admin
-from anvilmq_proto.v1.flow_service_pb2 import AddFlowBulkRequest
+from anvilmq_proto.v1.flow_service_pb2 import AddFlowBulkRequest, AddFlowRequest, GetFlowRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest, UpsertFlowTemplateRequest
 from anvilmq_proto.v1.job_service_pb2 import AddJobBulkRequest, AddJobRequest
 from anvilmq_proto.v1.queue_service_pb2 import ApplyQueueRequest
-from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest
+from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest, SettleJobsRequest
 from bench import harness, report
 from bench.broker import Broker
 
 NAME = "long-calls"
-ABOUT = "the delay that the largest flows, templates and queue changes cause for other clients"
+ABOUT = "the delay that the largest flows, graphs, templates and queue changes cause for other clients"
 
+_FAIL = {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True}
+_LARGE = {"outcome": "SETTLE_OUTCOME_COMPLETE", "result": json.dumps("x" * 250_000).encode()}
 _COLUMNS = [
     report.Column("wait_ms", "longest wait ms"),
     report.Column("wait_cpu_ms", "in broker CPU ms"),
@@ -99,6 +101,30 @@ def _calls(admin: Admin) -> Iterator[tuple[str, Awaitable[object]]]:
     yield "run it", admin.run_flow_template(request)
     yield "store a 1,000-node template", admin.upsert_flow_template(_template([{}] * 1_000))
     yield "run it 100 times at once", asyncio.gather(*(admin.run_flow_template(request) for _ in range(100)))
+    chain = [_step(f"s{n}", depends_on=[f"s{n - 1}" if n > 1 else "first"]) for n in range(1, 1_000)]
+    yield "skip a chain of 1,000 steps", _run_graph(admin, chain, _FAIL)
+    yield "release 1,000 steps", _run_graph(admin, [_step(f"s{n}", depends_on=["first"]) for n in range(999)], _LARGE)
+    readers = [_step(f"s{n}", b'"$(steps.first.result)"') for n in range(999)]
+    yield "copy 250 KB to 1,000 steps", _run_graph(admin, readers, _LARGE)
+    loop = _step("loop", b'"$(steps.first.result)"', for_each_json=json.dumps([0] * 998))
+    yield "copy 250 KB to 1,000 items", _run_graph(admin, [loop], _LARGE)
+
+
+def _step(name: str, data: bytes = b"", **options: Any) -> dict[str, Any]:
+    return {"name": name, "job": {"queue": "steps", "name": "n", "data": data}, **options}
+
+
+async def _run_graph(admin: Admin, steps: list[dict[str, Any]], outcome: dict[str, Any]) -> None:
+    """Add a graph, settle its first step, and wait until the broker has released or skipped the last one."""
+    first = {"name": "first", "job": {"queue": "first", "name": "n"}}
+    flow = await admin.add_flow(AddFlowRequest(root={"graph": {"steps": [first, *steps]}}))
+    claim = ClaimJobsRequest(worker={"worker_id": "w"}, queues=["first"], max_jobs=1, wait_ms=60_000)
+    (job,) = (await admin.claim_jobs(claim)).deliveries
+    settlement = {"job_id": job.job_id, "lease_token": job.lease_token, **outcome}
+    await admin.settle_jobs(SettleJobsRequest(settlements=[settlement]))
+    # Only the root and a loop remain in this state.
+    while (await admin.get_flow(GetFlowRequest(job_id=flow.flow_id, depth=1))).counts.waiting_children > 2:  # noqa: ASYNC110
+        await asyncio.sleep(0.05)
 
 
 async def _raise_ordering_delay(admin: Admin) -> None:

@@ -130,6 +130,42 @@ spec:
                 format: date-time
                 description: Time when the flow finished.
                 maxLength: 64
+              steps:
+                type: array
+                description: The steps of a graph, in running order. They are updated about every 10 seconds.
+                maxItems: 256
+                x-kubernetes-list-type: atomic
+                items:
+                  type: object
+                  description: The state of one step.
+                  required: [name, state]
+                  properties:
+                    name:
+                      type: string
+                      description: Name of the step.
+                      maxLength: 63
+                    state:
+                      type: string
+                      description: State of the step. A Pending step is waiting for its dependencies.
+                      enum: [Pending, Queued, Running, AwaitingSignal, Succeeded, Failed, Cancelled, Skipped]
+                    jobId:
+                      type: string
+                      description: ID of the step's job in the broker.
+                      maxLength: 128
+                    startTime:
+                      type: string
+                      format: date-time
+                      description: Time when the step last started.
+                      maxLength: 64
+                    completionTime:
+                      type: string
+                      format: date-time
+                      description: Time when the step finished.
+                      maxLength: 64
+                    message:
+                      type: string
+                      description: Why the step failed or was skipped, or how many of its items have finished.
+                      maxLength: 256
               conditions:
                 type: array
                 description: The Succeeded, Reconciling and Stalled conditions of the run.

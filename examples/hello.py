@@ -1,4 +1,4 @@
-"""A small shop with a producer, a worker, ordered groups, a schedule and a flow. Start it with `make run`."""
+"""A small shop with a producer, a worker, ordered groups, a schedule and two kinds of flow. Start it with `make run`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import itertools
 
 import msgspec
 
-from anvilmq import Anvil, Job, fixed
+from anvilmq import Anvil, Graph, Job, fixed
 
 app = Anvil()  # Connects on first use to ANVILMQ_URL, or to localhost:50051 by default.
 
@@ -56,6 +56,33 @@ async def bill(job: Job, step: str) -> None:
     print(f"group {job.group_id}: {step}")
 
 
+@app.job(queue="orders")
+async def find_low_stock(_job: Job, _args: None) -> list[str]:
+    """Start the restocking graph. Its result is the list of items for the next step."""
+    return ["anvil", "hammer"]
+
+
+@app.job(queue="orders")
+async def get_quote(_job: Job, product: str) -> int:
+    """Return the price of one item."""
+    return 10 * len(product)
+
+
+@app.job(queue="mail")
+async def reorder(_job: Job, prices: list[int]) -> None:
+    """Run once all quotes have arrived, with their results as the payload."""
+    print(f"graph restock: ordered {len(prices)} products for {sum(prices)} euros")
+
+
+def restock() -> Graph:
+    """Build a graph whose second step runs once for each result of the first, with that result as its payload."""
+    graph = Graph("restock")
+    products = graph.step("find", find_low_stock)
+    quotes = graph.step("quote", get_quote, for_each=products.result)
+    graph.step("reorder", reorder, quotes.result)
+    return graph
+
+
 async def produce() -> None:
     """Add two orders per second. The idempotency key makes it safe to add an order twice."""
     goods = itertools.cycle(["anvil", "hammer", "pair of tongs"])
@@ -66,9 +93,11 @@ async def produce() -> None:
         if number % 6 == 1:
             steps = ("authorized", "charged", "invoiced")
             await app.add_bulk(bill.spec(step, group_id=f"customer-{n}") for n in (1, 2) for step in steps)
+        if number % 6 == 3:
+            await app.add_flow(restock())
         if number % 6 == 0:
             parts = {
-                item: pack.spec(Order(number * 100 + index, item)) for index, item in enumerate(["anvil", "stand"])
+                part: pack.spec(Order(number * 100 + index, part)) for index, part in enumerate(["anvil", "stand"])
             }
             await app.add_flow(ship.spec(number, children=parts, idempotency_key=f"shipment-{number}"))
         await asyncio.sleep(0.5)

@@ -51,6 +51,9 @@ if TYPE_CHECKING:
     from anvilmq.flows import FlowHandle as FlowHandle
     from anvilmq.flows import FlowTree as FlowTree
     from anvilmq.flows import Merged as Merged
+    from anvilmq.graphs import Graph as Graph
+    from anvilmq.graphs import chain as chain
+    from anvilmq.graphs import parallel as parallel
     from anvilmq.groups import Group as Group
     from anvilmq.groups import GroupInfo as GroupInfo
     from anvilmq.handles import Handle as Handle
@@ -102,6 +105,7 @@ _MODULES = {
     ),
     "events": ("Event", "EventStream"),
     "flows": ("Child", "FlowHandle", "FlowTree", "Merged"),
+    "graphs": ("Graph", "chain", "parallel"),
     "handles": ("Handle",),
     "job_info": ("JobInfo",),
     "jobs": ("JobDef", "JobRef", "Spec"),

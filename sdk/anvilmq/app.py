@@ -199,7 +199,8 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         return ForeignJob(self, queue, name, cast("Mapping[str, Any]", options), payload, result)
 
     def _ref_of(self, job: types_pb2.Job) -> JobRef[Any, Any]:
-        return self.registry.find(job.queue, job.name) or self.ref(job.queue, job.name)
+        declared = None if job.jobless else self.registry.find(job.queue, job.name)
+        return declared or self.ref(job.queue, job.name)
 
     async def add_bulk(
         self,

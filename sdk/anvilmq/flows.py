@@ -1,4 +1,4 @@
-"""Handles and result types for flows, which are trees of dependent jobs."""
+"""Handles and result types for flows, which are graphs of steps or trees of dependent jobs."""
 
 from __future__ import annotations
 
@@ -182,6 +182,8 @@ class FlowHandle(Generic[R]):
 
     async def retry(self, *, reset_attempts: bool = False) -> int:
         """Retry every failed or cancelled job in the flow, children first.
+
+        In a graph, this resets the failed steps and every step after them. Other steps keep their results.
 
         Args:
             reset_attempts: Restore each job's full number of attempts instead of granting one more.

@@ -205,14 +205,16 @@ class SchedulePreview(msgspec.Struct, frozen=True):
     warnings: list[str]
 
 
-async def upsert(client: Client, name: str, spec: Spec[Any] | str, options: ScheduleOptions) -> Scheduler:
-    """Create or update a scheduler for a job, a flow or the name of a template."""
+async def upsert(
+    client: Client, name: str, spec: Spec[Any] | str, options: ScheduleOptions, root: types_pb2.FlowNode | None = None
+) -> Scheduler:
+    """Create or update a scheduler for a job, the name of a template, or a flow with the given root and first job."""
     dry_run = options.get("dry_run", False)
-    if not isinstance(spec, Spec) or not spec.children:
+    if root is None or not isinstance(spec, Spec):
         return await _upsert(client, name, build_spec(spec, options), dry_run=dry_run)
-    # Check the scheduler with only the root job first, so that a rejected call does not replace the stored flow.
+    # Check the scheduler with only one job first, so that a rejected call does not replace the stored flow.
     checked = await _upsert(client, name, build_spec(replace(spec, children={}), options), dry_run=True)
-    changed = await scheduled_flows.store(client, name, spec, dry_run=dry_run)
+    changed = await scheduled_flows.store(client, name, root, dry_run=dry_run)
     template = scheduled_flows.template_name(name)
     if dry_run and changed:
         return replace(checked, queue="", job_name="", template=template)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from typing import Any
 
 from anvilmq_broker.domain.flows import graph
@@ -10,7 +11,7 @@ from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, FlowTree, GetFlow, NewNode
-from anvilmq_broker.domain.messages.jobs import JobRecord
+from anvilmq_broker.domain.messages.jobs import DeleteJob, JobRecord, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunStep
 from anvilmq_broker.domain.state import FinishReason
 from anvilmq_broker.gateway import limits
@@ -120,3 +121,23 @@ class RunningGraph:
 
     def signal(self, name: str, value: Any = True) -> Any:
         return self.store.send(SendSignal(self.ref, name, json.dumps(value).encode()))
+
+
+def workload(store: StoreDriver) -> Iterator[str]:
+    """Run every statement for graphs, yielding a label after each operation."""
+    job = {"queue": "graphs"}
+    graph = add_graph(
+        store,
+        step("list", job=job),
+        step("each", data="$(item)", for_each="$(steps.list.result)", job=job),
+        step("approve", "each", signal=60_000),
+    )
+    yield "add a graph"
+    for result in (b"[1, 2]", b"1", b"2"):
+        store.settle(bundles.complete(store.start("graphs"), result))
+    graph.job("approve")
+    graph.signal("approve")
+    yield "run a graph"
+    store.send(RetryJob(graph["list"]))
+    store.send(DeleteJob(graph.ref))
+    yield "retry and delete a graph"

@@ -12,6 +12,7 @@ from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as worker_api
+from tests.support import graphs
 
 _STACK = """Traceback (most recent call last):
   File "/app/shop/jobs.py", line 48, in {name}
@@ -118,6 +119,24 @@ class Shop:
         await self.work(queue, error="ValueError: row 17 has no price")
         return flow_id
 
+    async def add_graph(self, queue: str = "sales") -> str:
+        """Add a graph in which one step is skipped, an optional one fails, and another waits for its approval."""
+        job = {"queue": queue}
+        root = graphs.root(
+            graphs.step("list", job=job),
+            graphs.step("convert", "list", for_each=[1, 2, 3], job=job),
+            graphs.step("preview", "list", optional=True, job={"queue": f"{queue}-previews"}),
+            graphs.step("repair", "convert", run_if="failed", job=job),
+            graphs.step("approve", "convert", signal=86_400_000),
+            graphs.step("publish", "list", "repair", "approve", job=job),
+            name="nightly-sales",
+        )
+        flow_id = (await self.admin.add_flow(flow_api.AddFlowRequest(root=root))).flow_id
+        await self.work(queue)
+        await self.work(queue, 3)
+        await self.work(f"{queue}-previews", error="OSError: the font is missing")
+        return flow_id
+
     async def populate(self) -> dict[str, str]:
         """Create one problem of each kind. Return the paths of the dashboard's pages by name."""
         large_flow = await self.add_failed_flow(9, 110)
@@ -143,6 +162,7 @@ class Shop:
             "errors": "/errors",
             "retrying-jobs": "/jobs?retrying=1",
             "flows": "/flows",
+            "graph": f"/flows/{await self.add_graph()}",
             "small-flow": f"/flows/{small_flow}",
             "large-flow": f"/flows/{large_flow}",
             "schedulers": "/schedulers",

@@ -55,7 +55,7 @@ def _parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(dest="command", required=True)
     commands.add_parser("up", help="create or update the cluster and leave it running")
     commands.add_parser("down", help="delete the cluster")
-    commands.add_parser("demo", help="run a schedule and a worker until Ctrl-C")
+    commands.add_parser("demo", help="run a graph, a schedule and a worker until Ctrl-C")
     run = commands.add_parser("run", help="run a program, such as kubectl or helm, with access to the cluster")
     run.add_argument("program")
     run.add_argument("args", nargs=argparse.REMAINDER)

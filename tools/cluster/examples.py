@@ -10,6 +10,12 @@ from tools.cluster.kubectl import Object
 DIRECTORY: Final = settings.ROOT / "examples" / "kubernetes"
 WORKER: Final = "deployment/reports-worker"
 SCHEDULER: Final = "jobscheduler/nightly-report"
+RESTRICTED: Final = {
+    "runAsNonRoot": True,
+    "allowPrivilegeEscalation": False,
+    "capabilities": {"drop": ["ALL"]},
+    "seccompProfile": {"type": "RuntimeDefault"},
+}
 _REPORT_HANDLER: Final = """
 from anvilmq import Anvil, Job
 
@@ -37,8 +43,8 @@ def broker() -> Object:
 
 def definitions() -> list[Object]:
     """Return every example JobScheduler, FlowTemplate, FlowRun and Queue, each with a fixed name."""
-    # hello.yaml needs a stock image, so it has a test of its own.
-    files = sorted(path.name for path in DIRECTORY.glob("*.yaml") if path.name != "hello.yaml")
+    # These two files need a stock image, so they have tests of their own.
+    files = sorted(path.name for path in DIRECTORY.glob("*.yaml") if path.name not in ("hello.yaml", "graph.yaml"))
     manifests = [manifest for name in files for manifest in load(name)]
     for metadata in (manifest["metadata"] for manifest in manifests):
         if prefix := metadata.pop("generateName", None):
@@ -46,6 +52,14 @@ def definitions() -> list[Object]:
     return [
         manifest for manifest in manifests if manifest["kind"] in ("JobScheduler", "FlowTemplate", "FlowRun", "Queue")
     ]
+
+
+def graph() -> list[Object]:
+    """Return the template, scheduler and pool of the example graph, with pods that a restricted namespace admits."""
+    manifests = load("graph.yaml")
+    for handler in manifests[-1]["spec"]["handlers"]:
+        handler["pod"]["spec"]["containers"][0] |= {"image": images.STOCK, "securityContext": RESTRICTED}
+    return manifests
 
 
 def schedulers() -> list[Object]:

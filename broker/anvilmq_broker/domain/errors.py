@@ -30,6 +30,14 @@ class Rejection(msgspec.Struct, frozen=True, array_like=True, tag=0, omit_defaul
     retry_after_ms: int = 0
 
 
+OVERLOADED_RETRY_AFTER_MS: Final = 200
+OVERLOADED: Final = Rejection(
+    "OVERLOADED",
+    "too many requests are in flight; retry after the suggested delay",
+    retry_after_ms=OVERLOADED_RETRY_AFTER_MS,
+)
+
+
 class BrokerError(Exception):
     """Base class for failures of the broker itself."""
 

@@ -6,8 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.ipc.client import OVERLOADED
+from anvilmq_broker.domain.errors import OVERLOADED, Rejection
 
 
 class Rejected(Exception):

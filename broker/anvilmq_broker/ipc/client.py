@@ -30,16 +30,10 @@ from anvilmq_broker.domain.messages.workers import (
 from anvilmq_broker.ipc import link, remote
 from anvilmq_broker.ipc.fair_share import FairShare
 
-OVERLOADED_RETRY_AFTER_MS: Final = 200
 MAX_IN_FLIGHT_ADD_BYTES: Final = link.MAX_IN_FLIGHT_BYTES * 3 // 4
 """Requests that add jobs have a lower in-flight limit than others, so that running jobs can finish under overload."""
 _ADDING: Final = frozenset({AddJobs, AddFlows})
 _NEVER_REJECTED: Final = frozenset({Settle, Renew, Report, Reap})
-OVERLOADED: Final = errors.Rejection(
-    "OVERLOADED",
-    "too many requests are in flight; retry after the suggested delay",
-    retry_after_ms=OVERLOADED_RETRY_AFTER_MS,
-)
 _HELLO_TIMEOUT_S: Final = 10.0
 
 OnNotice = Callable[[Notice], None]
@@ -129,7 +123,7 @@ class FramedBroker:
         if kind not in _NEVER_REJECTED and not (
             self._adds.admits(source, size) if is_add else self._has_capacity(size)
         ):
-            future.set_result(OVERLOADED)
+            future.set_result(errors.OVERLOADED)
             return call
         self._calls[number] = call
         call.size = size

@@ -67,6 +67,18 @@ async def _retry_flow(context: Context, flow_id: str) -> str:
     return f"Retried {formats.plural(response.retried_count, 'job')}."
 
 
+async def _retry_step(context: Context, job_id: str) -> str:
+    response = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
+    if response.state in (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED):
+        return "The step was reset, but its conditions or inputs still keep it from running."
+    return "The step and the steps after it will run again."
+
+
+async def _approve_step(context: Context, job_id: str) -> str:
+    await context.admin.signal_job(job_api.SignalJobRequest(job_id=job_id, name=context.param("signal")))
+    return f"Approved {context.param('signal')}."
+
+
 async def _cancel_flow(context: Context, flow_id: str) -> str:
     response = await context.admin.cancel_flow(
         flow_api.CancelFlowRequest(flow_id=flow_id, reason=audit_reason(context, "Cancelled"))
@@ -143,8 +155,19 @@ async def _describe_job_deletion(context: Context) -> str:
 
 
 async def _describe_flow_retry(context: Context) -> str:
-    counts = await _flow_counts(context)
+    flow = await context.admin.get_flow(flow_api.GetFlowRequest(job_id=context.param("id"), depth=1))
+    if flow.root.job.jobless:
+        return "The failed steps and every step after them will run again. Other steps keep their results."
+    counts = flow.counts
     return f"{formats.plural(counts.failed + counts.cancelled, 'failed or cancelled job')} will run again."
+
+
+async def _describe_step_retry(_context: Context) -> str:
+    return "This step and every step after it will run again. Their results and approvals will be deleted."
+
+
+async def _describe_approval(context: Context) -> str:
+    return f"The step {context.param('signal')} will complete, and the steps that wait for it can start."
 
 
 async def _describe_flow_cancellation(context: Context) -> str:
@@ -188,6 +211,8 @@ ACTIONS: Final = {
     "cancel-job": Action(_cancel_job, _describe_job_cancellation),
     "delete-job": Action(_delete_job, _describe_job_deletion),
     "retry-flow": Action(_retry_flow, _describe_flow_retry),
+    "retry-step": Action(_retry_step, _describe_step_retry),
+    "approve-step": Action(_approve_step, _describe_approval),
     "cancel-flow": Action(_cancel_flow, _describe_flow_cancellation),
     "pause-queue": Action(_pause_queue, _describe_queue_pause),
     "resume-queue": Action(_resume_queue),

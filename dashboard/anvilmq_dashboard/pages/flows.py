@@ -7,8 +7,9 @@ from typing import Final
 
 from starlette.responses import Response
 
+from anvilmq.tooling import flow_steps
 from anvilmq_dashboard.pages import lookups
-from anvilmq_dashboard.presentation import flow_graph
+from anvilmq_dashboard.presentation import flow_graph, step_graph
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
@@ -38,6 +39,8 @@ async def show(context: Context) -> Response:
     flow = await context.admin.get_flow(
         flow_api.GetFlowRequest(job_id=context.param("id"), depth=30, max_children=1_000)
     )
+    if flow_steps.is_graph(flow.root):
+        return await _show_graph(context, flow.root)
     nodes = list(flow_graph.walk(flow.root))
     failed = (node.job for node in nodes if node.job.state == types.JOB_STATE_FAILED)
     return context.render(
@@ -47,4 +50,24 @@ async def show(context: Context) -> Response:
         timeline=flow_graph.timeline(flow.root, context.info.now_at_ms),
         causes=[job for job in failed if job.finish_reason != types.FINISH_REASON_CHILD_FAILED],
         truncated=any(node.truncated for node in nodes),
+    )
+
+
+async def _show_graph(context: Context, root: flow_api.FlowTree) -> Response:
+    if root.truncated:
+        # Items may have displaced some of the steps.
+        request = flow_api.GetFlowRequest(job_id=root.job.job_id, depth=2, max_children=1_000)
+        root = (await context.admin.get_flow(request)).root
+    steps = flow_steps.in_running_order(root)
+    start_ms, length_ms = flow_steps.time_range(root, steps, context.info.now_at_ms)
+    return context.render(
+        "graph.html",
+        root=root.job,
+        steps=steps,
+        drawing=step_graph.lay_out(steps),
+        box_width=step_graph.WIDTH,
+        box_height=step_graph.HEIGHT,
+        start_ms=start_ms,
+        length_ms=length_ms,
+        truncated=root.truncated,
     )

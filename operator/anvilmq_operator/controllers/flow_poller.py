@@ -6,6 +6,7 @@ import asyncio
 import math
 from collections import defaultdict
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Final
 
 from anvilmq import errors
@@ -14,10 +15,10 @@ from anvilmq_operator.clients import runs
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.registry import Entry, PollResult
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan import run, view
+from anvilmq_operator.plan import run, steps, view
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import WAITING, Reason
-from anvilmq_proto.v1 import flow_service_pb2
+from anvilmq_proto.v1 import flow_service_pb2, types_pb2
 
 RECENT_FLOW_MS: Final = 60_000
 """Flows younger than this are checked on every poll. Older flows are checked less often."""
@@ -25,6 +26,16 @@ SLOW_POLL_INTERVAL_MS: Final = 30_000
 BATCH: Final = 500
 MAX_INSPECTIONS: Final = 100
 """Number of a namespace's flows that one poll checks for blockers, which takes a few calls for each."""
+
+
+@dataclass
+class _Graph:
+    """The steps of a flow, and the flow's counts and the time when they were fetched."""
+
+    counts: types_pb2.JobCounts
+    fetched_ms: float
+    steps: steps.Statuses
+    is_reported: bool = False
 
 
 class FlowPoller:
@@ -35,6 +46,7 @@ class FlowPoller:
         self._checked_ms: dict[model.Key, float] = {}
         self._reported_ms: dict[model.Key, float] = {}
         self._inspected_ms: dict[model.Key, float] = {}
+        self._graphs: dict[model.Key, _Graph] = {}
 
     async def run(self) -> None:
         """Poll periodically until cancelled."""
@@ -67,6 +79,8 @@ class FlowPoller:
             batch = entries[start : start + BATCH]
             try:
                 summaries = await self._fetch_flows(namespace, [entry.flow_id for entry in batch])
+                for entry in batch:
+                    await self._fetch_steps(entry, summaries.get(entry.flow_id), now, in_turn=entry.key in inspected)
                 blockers = {
                     entry.key: await self._blocker(entry, summaries.get(entry.flow_id), now)
                     for entry in batch
@@ -82,6 +96,26 @@ class FlowPoller:
                 self._checked_ms[entry.key] = now
                 blocker = blockers.get(entry.key, _reported_blocker(entry))
                 self._queue_if_changed(entry, summaries.get(entry.flow_id), blocker, now)
+
+    async def _fetch_steps(
+        self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float, *, in_turn: bool
+    ) -> None:
+        """Fetch the steps of a graph that has finished, or whose turn it is and whose steps may have changed."""
+        if summary is None or not summary.is_graph:
+            return
+        known = self._graphs.get(entry.key)
+        is_current = known and known.counts == summary.counts and now - known.fetched_ms < SLOW_POLL_INTERVAL_MS
+        if is_current or not (in_turn or run.is_terminal(summary.state)):
+            return
+        request = flow_service_pb2.GetFlowRequest(job_id=entry.flow_id, depth=2, max_children=steps.MAX_STEPS)
+        try:
+            flow = await self._ctx.brokers.call(entry.key.namespace, "GetFlow", lambda admin: admin.get_flow(request))
+        except errors.NotFound:
+            return
+        latest = steps.statuses(flow.root)
+        self._graphs[entry.key] = _Graph(
+            flow.counts, now, latest, bool(known and known.is_reported and known.steps == latest)
+        )
 
     async def _blocker(self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float) -> str:
         """Describe what blocks an unfinished flow. It is looked up twice per resync, and when a blocked flow progresses."""
@@ -121,13 +155,20 @@ class FlowPoller:
         self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, blocker: str, now: float
     ) -> None:
         finished = summary is None or run.is_terminal(summary.state)
+        graph = self._graphs.get(entry.key)
+        if graph is not None and (not blocker or steps.is_about_signal(blocker)):
+            blocker = steps.awaited_signal(graph.steps, entry.flow_id)
         if not finished and summary is not None and entry.reason not in WAITING and blocker == entry.message:
             reported = self._reported_ms.get(entry.key)
             throttled = reported is not None and now - reported < run.PROGRESS_EVERY_MS
-            if throttled or run.progress(summary.counts) == entry.progress:
+            if throttled or (run.progress(summary.counts) == entry.progress and (graph is None or graph.is_reported)):
                 return
         self._reported_ms[entry.key] = now
-        self._ctx.registry.flows[entry.key] = PollResult(entry.flow_id, summary, blocker=blocker)
+        self._ctx.registry.flows[entry.key] = PollResult(
+            entry.flow_id, summary, blocker=blocker, steps=graph.steps if graph else None
+        )
+        if graph is not None:
+            graph.is_reported = True
         self._ctx.queue.add(entry.key)
 
     def _is_due(self, entry: Entry, now: float) -> bool:
@@ -140,6 +181,7 @@ class FlowPoller:
         for timestamps in (self._checked_ms, self._reported_ms, self._inspected_ms):
             for key in timestamps.keys() - open_keys:
                 del timestamps[key]
+        self._graphs = {key: graph for key, graph in self._graphs.items() if key in open_keys}
 
 
 def _reported_blocker(entry: Entry) -> str:

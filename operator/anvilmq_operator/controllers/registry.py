@@ -6,6 +6,7 @@ The cache can be stale. Check with the API server before concluding that a resou
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from typing import Any
 
 import msgspec
 
@@ -59,6 +60,7 @@ class PollResult(msgspec.Struct, frozen=True):
     summary: flow_service_pb2.FlowSummary | None
     error: verdicts.Verdict | None = None
     blocker: str = ""
+    steps: list[dict[str, Any]] | None = None
 
 
 class Removal(msgspec.Struct, frozen=True):

@@ -40,7 +40,7 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
         if polled.error:
             status = plan.waiting(current, polled.error, now)
         else:
-            status = plan.polled(current, polled.summary, polled.blocker, now)
+            status = plan.polled(current, polled.summary, polled.blocker, now, polled.steps)
         await _write(ctx, current, status)
         return
     broker = await ctx.broker(key.namespace)

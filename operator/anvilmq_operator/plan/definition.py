@@ -252,6 +252,8 @@ def with_condition(
 
 def _shape(resource: model.Resource) -> dict[str, Any]:
     spec = model.parse(resource.spec, TemplateSpec)
+    if spec.steps:
+        return {"nodeCount": len(spec.steps), "queues": sorted({step.job.queue for step in spec.steps if step.job})}
     return {
         "nodeCount": len(spec.nodes),
         "depth": definitions.tree_height(spec.nodes),

@@ -9,6 +9,7 @@ import msgspec
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import view
+from anvilmq_operator.plan.steps import Statuses
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import UNSUCCESSFUL, WAITING, Condition, Reason, Status
@@ -159,12 +160,16 @@ def record(resource: model.Resource) -> str | None:
 
 
 def polled(
-    resource: model.Resource, summary: flow_service_pb2.FlowSummary | None, blocker: str, now_ms: int
+    resource: model.Resource,
+    summary: flow_service_pb2.FlowSummary | None,
+    blocker: str,
+    now_ms: int,
+    steps: Statuses | None = None,
 ) -> dict[str, Any]:
     """Build the status from a poll result. `summary` is None if the flow does not exist in the broker."""
     if summary is None:
         return finished(resource, Reason.FLOW_NOT_FOUND, "the flow no longer exists in the broker", now_ms)
-    fields = _status_fields(summary)
+    fields = _status_fields(summary) | ({"steps": steps} if steps else {})
     if (reason := _TERMINAL_REASONS.get(summary.state)) is None:
         return _open(resource, Reason.RUNNING, blocker, now_ms) | fields
     message = summary.finish_message or types_pb2.FinishReason.Name(summary.finish_reason).removeprefix(

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from itertools import islice
+from typing import Any, TypeVar, overload
 
 from anvilmq import durations
+from anvilmq._app import flow_plans
 from anvilmq._app.connection import AppConnection
-from anvilmq._jobs import flow_calls
-from anvilmq._jobs.flow_calls import AddedFlow
+from anvilmq._app.flow_plans import Flow
+from anvilmq._jobs import flow_calls, flow_templates
 from anvilmq._jobs.specs import enqueuing, require_children
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq._transport.steps import Steps, drive, drive_sync
 from anvilmq.durations import Duration
 from anvilmq.flows import FlowHandle, Merged
+from anvilmq.graphs import Graph, Pipeline
 from anvilmq.handles import Handle, state_of
 from anvilmq.jobs import JobRef, Spec
 from anvilmq_proto.v1 import flow_service_pb2
@@ -22,15 +25,20 @@ R = TypeVar("R")
 
 
 class FlowCalls(AppConnection):
-    async def add_flow(self, spec: Spec[R], *, timeout: Duration | None = None) -> FlowHandle[R]:
-        """Add a tree of jobs in one transaction.
+    @overload
+    async def add_flow(self, spec: Spec[R], *, timeout: Duration | None = None) -> FlowHandle[R]: ...
+    @overload
+    async def add_flow(self, spec: Graph | Pipeline, *, timeout: Duration | None = None) -> FlowHandle[Any]: ...
+    async def add_flow(self, spec: Flow, *, timeout: Duration | None = None) -> FlowHandle[Any]:
+        """Add a graph of steps or a tree of jobs in one transaction.
 
-        Leaf jobs can start immediately. Every other job starts when its children have finished, so the root runs last.
-        A lost connection never adds the flow twice. To repeat the call safely from another process, give the root an
-        `idempotency_key`.
+        A step starts when the steps that it depends on have finished. A job in a tree starts when its children have
+        finished, so the root runs last. A lost connection never adds the flow twice. To repeat the call safely from
+        another process, give the graph or the root an `idempotency_key`.
 
         Args:
-            spec: The root job, such as `album.spec(args, children={"cover": resize.spec(image)})`.
+            spec: A `Graph`, the result of `chain` or `parallel`, or the root job of a tree, such as
+                `album.spec(args, children={"cover": resize.spec(image)})`.
             timeout: Time limit, including retries. Defaults to 30 seconds.
 
         Returns:
@@ -41,24 +49,30 @@ class FlowCalls(AppConnection):
             FlowTooLarge: The tree has too many jobs.
             IdempotencyKeyReused: The key was used with a different tree.
             PayloadTooLarge: A payload exceeds the broker's limit.
-            InvalidArgument: A job is invalid. The error gives its path, such as `root.children[2].job.priority`.
+            InvalidArgument: A job or step is invalid. The error gives its path, such as `root.children[2].job.priority`.
             PermissionDenied: The token is not authorized for one of the queues.
             Unavailable: The broker could not be reached in time.
         """
         return await drive(self._add_flow(spec, timeout))
 
-    def add_flow_sync(self, spec: Spec[R], *, timeout: Duration | None = None) -> FlowHandle[R]:
+    @overload
+    def add_flow_sync(self, spec: Spec[R], *, timeout: Duration | None = None) -> FlowHandle[R]: ...
+    @overload
+    def add_flow_sync(self, spec: Graph | Pipeline, *, timeout: Duration | None = None) -> FlowHandle[Any]: ...
+    def add_flow_sync(self, spec: Flow, *, timeout: Duration | None = None) -> FlowHandle[Any]:
         """Blocking version of `add_flow`, for code that is not running in an event loop."""
         forbid_on_loop("add_flow")
         return drive_sync(self._add_flow(spec, timeout))
 
-    async def add_flow_bulk(self, specs: Iterable[Spec[R]], *, timeout: Duration | None = None) -> list[FlowHandle[R]]:
+    async def add_flow_bulk(
+        self, specs: Iterable[Spec[R] | Graph | Pipeline], *, timeout: Duration | None = None
+    ) -> list[FlowHandle[R]]:
         """Add several flows atomically.
 
         This method raises the same errors as `add_flow`. The error's `index` identifies the rejected flow.
 
         Args:
-            specs: The root job of each flow.
+            specs: The flows.
             timeout: Time limit, including retries. Defaults to 30 seconds.
 
         Returns:
@@ -69,7 +83,9 @@ class FlowCalls(AppConnection):
         """
         return await drive(self._add_flow_bulk(list(specs), timeout))
 
-    def add_flow_bulk_sync(self, specs: Iterable[Spec[R]], *, timeout: Duration | None = None) -> list[FlowHandle[R]]:
+    def add_flow_bulk_sync(
+        self, specs: Iterable[Spec[R] | Graph | Pipeline], *, timeout: Duration | None = None
+    ) -> list[FlowHandle[R]]:
         """Blocking version of `add_flow_bulk`, for code that is not running in an event loop."""
         forbid_on_loop("add_flow_bulk")
         return drive_sync(self._add_flow_bulk(list(specs), timeout))
@@ -115,6 +131,36 @@ class FlowCalls(AppConnection):
         """Blocking version of `add_flow_merge`, for code that is not running in an event loop."""
         forbid_on_loop("add_flow_merge")
         return drive_sync(self._add_flow_merge(under, idempotency_key, children, timeout))
+
+    async def store_template(
+        self, name: str, flow: Flow, *, parameters: Mapping[str, Any] | None = None, description: str = ""
+    ) -> bool:
+        """Create or update a template, which `run_template` and schedulers can run. Running flows are not affected.
+
+        Args:
+            name: The template name, 1 to 128 characters from `A-Z a-z 0-9 _ . : -`.
+            flow: The flow, as for `add_flow`. The steps of a graph can use `anvilmq.graphs.param` and `run_date`.
+            parameters: The type of each required parameter and the default value of each optional one, such as
+                `{"day": str, "parts": 2}`. The types are str, int, float, bool, dict and list.
+            description: A description for people.
+
+        Returns:
+            Whether the template was created or changed.
+
+        Raises:
+            TemplateInvalid: A step, a job or a reference is invalid.
+            OwnedByCrd: A Kubernetes resource manages this template.
+        """
+        template = flow_templates.build(name, flow_plans.to_root(flow), parameters or {}, description)
+        return await self.client.run(flow_templates.store, template)
+
+    def store_template_sync(
+        self, name: str, flow: Flow, *, parameters: Mapping[str, Any] | None = None, description: str = ""
+    ) -> bool:
+        """Blocking version of `store_template`, for code that is not running in an event loop."""
+        forbid_on_loop("store_template")
+        template = flow_templates.build(name, flow_plans.to_root(flow), parameters or {}, description)
+        return self.client.run(flow_templates.store, template).result()
 
     async def run_template(
         self,
@@ -166,20 +212,26 @@ class FlowCalls(AppConnection):
         """
         return FlowHandle(root, flow_id)
 
-    def _add_flow(self, spec: Spec[R], timeout: Duration | None) -> Steps[FlowHandle[R]]:
-        with enqueuing(self.middleware, "add_flow", [spec]) as (call, (root,)):
-            added = yield self.client.run(flow_calls.add, flow_calls.flow_request(root), _timeout_s(timeout))
-            call.job_ids = [added.flow_id]
-        return self._flow_handle(spec, added)
+    def _add_flow(self, flow: Flow, timeout: Duration | None) -> Steps[FlowHandle[Any]]:
+        plan, request = flow_plans.plan(flow), flow_service_pb2.AddFlowRequest()
+        with enqueuing(self.middleware, "add_flow", plan.specs) as (call, specs):
+            plan.put(request.root, specs)
+            added = yield self.client.run(flow_calls.add, request, _timeout_s(timeout))
+            call.job_ids = [added.flow_id] * len(specs)
+        return plan.handle(self._ref_of, *added)
 
-    def _add_flow_bulk(self, specs: Sequence[Spec[R]], timeout: Duration | None) -> Steps[list[FlowHandle[R]]]:
-        if not specs:
+    def _add_flow_bulk(self, flows: Sequence[Flow], timeout: Duration | None) -> Steps[list[FlowHandle[Any]]]:
+        if not flows:
             return []
-        with enqueuing(self.middleware, "add_flow_bulk", specs) as (call, roots):
-            request = flow_calls.bulk_flow_request(roots)
-            flows = yield self.client.run(flow_calls.add_bulk, request, _timeout_s(timeout))
-            call.job_ids = [added.flow_id for added in flows]
-        return [self._flow_handle(spec, added) for spec, added in zip(specs, flows, strict=True)]
+        plans, request = [flow_plans.plan(flow) for flow in flows], flow_service_pb2.AddFlowBulkRequest()
+        originals = [spec for plan in plans for spec in plan.specs]
+        with enqueuing(self.middleware, "add_flow_bulk", originals) as (call, specs):
+            remaining = iter(specs)
+            for plan in plans:
+                plan.put(request.roots.add(), list(islice(remaining, len(plan.specs))))
+            results = yield self.client.run(flow_calls.add_bulk, request, _timeout_s(timeout))
+            call.job_ids = [added.flow_id for plan, added in zip(plans, results, strict=True) for _ in plan.specs]
+        return [plan.handle(self._ref_of, *added) for plan, added in zip(plans, results, strict=True)]
 
     def _add_flow_merge(
         self, under: JobRef[Any, Any], key: str, children: Mapping[str, Spec[Any]], timeout: Duration | None
@@ -199,9 +251,6 @@ class FlowCalls(AppConnection):
             root, existing = yield self.client.run(flow_calls.run_template, name, parameters, run_key, headers)
             call.job_ids = [root.job_id]
         return FlowHandle(self._ref_of(root), root.job_id, existing=existing)
-
-    def _flow_handle(self, spec: Spec[R], added: AddedFlow) -> FlowHandle[R]:
-        return FlowHandle(spec.ref, added.flow_id, existing=added.existing)
 
     def _merge_result(
         self,

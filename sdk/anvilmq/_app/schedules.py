@@ -7,8 +7,12 @@ from datetime import date
 from typing import Any, Unpack
 
 from anvilmq import schedules
+from anvilmq._app import flow_plans
 from anvilmq._app.connection import AppConnection
-from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._app.flow_plans import Flow
+from anvilmq._producer.entries import EncodedJob
+from anvilmq._transport.iothread import Reply, forbid_on_loop
+from anvilmq.graphs import Graph, Pipeline
 from anvilmq.handles import Handle
 from anvilmq.jobs import Spec
 from anvilmq.schedules import BackfillOptions, BackfillRun, PreviewOptions, ScheduleOptions, SchedulePreview, Scheduler
@@ -16,7 +20,7 @@ from anvilmq_proto.v1 import types_pb2
 
 
 class ScheduleCalls(AppConnection):
-    async def schedule(self, name: str, spec: Spec[Any] | str, **options: Unpack[ScheduleOptions]) -> Scheduler:
+    async def schedule(self, name: str, spec: Flow | str, **options: Unpack[ScheduleOptions]) -> Scheduler:
         """Create or update a scheduler, which adds a job or a flow on a recurring schedule.
 
         Repeating the call with the same arguments changes nothing, so you can call it on every startup. A new cron
@@ -41,12 +45,21 @@ class ScheduleCalls(AppConnection):
             TypeError: An option is unknown or has the wrong type.
             ValueError: An option has an invalid value.
         """
-        return await self.client.run(schedules.upsert, name, spec, options)
+        return await self._schedule(name, spec, options)
 
-    def schedule_sync(self, name: str, spec: Spec[Any] | str, **options: Unpack[ScheduleOptions]) -> Scheduler:
+    def schedule_sync(self, name: str, spec: Flow | str, **options: Unpack[ScheduleOptions]) -> Scheduler:
         """Blocking version of `schedule`, for code that is not running in an event loop."""
         forbid_on_loop("schedule")
-        return self.client.run(schedules.upsert, name, spec, options).result()
+        return self._schedule(name, spec, options).result()
+
+    def _schedule(self, name: str, flow: Flow | str, options: ScheduleOptions) -> Reply[Scheduler]:
+        if isinstance(flow, Graph | Pipeline):
+            # The scheduler is checked with a plain job in the flow's queue, because a step has more options.
+            first = flow_plans.plan(flow).specs[0]
+            plain = EncodedJob(types_pb2.JobSpec(queue=first.wire.queue, name=flow.name).SerializeToString(), b"")
+            return self.client.run(schedules.upsert, name, Spec(first.ref, plain, 0), options, flow_plans.to_root(flow))
+        root = flow_plans.to_root(flow) if isinstance(flow, Spec) and flow.children else None
+        return self.client.run(schedules.upsert, name, flow, options, root)
 
     async def unschedule(self, name: str) -> bool:
         """Delete a scheduler. Jobs that it already added are not affected.

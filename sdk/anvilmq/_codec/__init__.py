@@ -65,7 +65,8 @@ def decode(data: bytes, content_type: str, type_: type[T], codec: Codec | None =
     return cast("T", _decode_json(data, type_))
 
 
-def _encode_custom(value: object) -> object:
+def encode_custom(value: object) -> object:
+    """Convert a value that msgspec does not support, or raise TypeError."""
     if hasattr(value, "__pydantic_serializer__"):
         return msgspec.Raw(models.encode(value))
     # Like json.dumps, accept subclasses such as Django's SafeString and numpy.float64, and ignore their overrides.
@@ -78,7 +79,7 @@ def _encode_custom(value: object) -> object:
     raise TypeError(f"objects of type {_name(type(value))} are not JSON serializable")
 
 
-_ENCODER: Final = msgspec.json.Encoder(enc_hook=_encode_custom)
+_ENCODER: Final = msgspec.json.Encoder(enc_hook=encode_custom)
 """The encoder is stateless, so all threads share it."""
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
+import logging
 import secrets
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, cast
 
 import msgspec
@@ -26,6 +28,7 @@ FLOW_TIMEOUT_S: Final = 30.0
 _GENERATED_KEY_PREFIX: Final = "anvilmq:"
 """Prefix of the idempotency keys that the SDK generates so that it can retry a request safely."""
 _GENERATED_KEY_TTL_MS: Final = 600_000
+_log: Final = logging.getLogger("anvilmq.flows")
 
 
 class AddedFlow(NamedTuple):
@@ -36,7 +39,7 @@ class AddedFlow(NamedTuple):
 async def add(client: Client, request: pb.AddFlowRequest, timeout_s: float) -> AddedFlow:
     """Add a flow, retrying on connection errors."""
     await _check_features(client, request, timeout_s)
-    key_generated = _ensure_key(request.root.job)
+    key_generated = _ensure_key(request.root)
     try:
         response = await client.send(pb.AddFlowResponse, request, timeout_s)
     except errors.IdempotencyKeyReused as error:
@@ -50,13 +53,13 @@ async def add(client: Client, request: pb.AddFlowRequest, timeout_s: float) -> A
 async def add_bulk(client: Client, request: pb.AddFlowBulkRequest, timeout_s: float) -> list[AddedFlow]:
     """Add several flows atomically, retrying on connection errors."""
     await _check_features(client, request, timeout_s)
-    keys_generated = [_ensure_key(root.job) for root in request.roots]
+    keys_generated = [_ensure_key(root) for root in request.roots]
     try:
         response = await client.call(pb.AddFlowBulkResponse, request, timeout_s=timeout_s)
     except errors.IdempotencyKeyReused as error:
         if error.metadata.get("same_request") != "true":
             raise
-        results = [await _find_flow_id(client, root.job) for root in request.roots]
+        results = [await _find_flow_id(client, root) for root in request.roots]
         if "" in results:
             # Only some of the flows exist, so another call added them and this one added nothing.
             raise
@@ -76,7 +79,13 @@ async def merge(
 
 
 async def _check_features(client: Client, request: Message, timeout_s: float) -> None:
-    if needed := features.of_encoded(request.SerializeToString(), type(request)):
+    roots = [request.root] if isinstance(request, pb.AddFlowRequest) else getattr(request, "roots", ())
+    has_graph = any(root.HasField("graph") for root in roots)
+    if (
+        needed := features.of_jobs(request)
+        if has_graph
+        else features.of_encoded(request.SerializeToString(), type(request))
+    ):
         await client.require(needed, timeout_s)
 
 
@@ -95,17 +104,28 @@ async def run_template(
     return await get_job(client, response.flow_id), response.existing and run_key is not None
 
 
-def flow_request(spec: Spec[Any]) -> pb.AddFlowRequest:
-    request = pb.AddFlowRequest()
-    _put(request.root, spec)
-    return request
+def put_tree(root: types_pb2.FlowNode, spec: Spec[Any]) -> None:
+    """Fill in the root of a request with a tree."""
+    _put(root, spec)
 
 
-def bulk_flow_request(specs: Iterable[Spec[Any]]) -> pb.AddFlowBulkRequest:
-    request = pb.AddFlowBulkRequest()
-    for spec in specs:
-        _put(request.roots.add(), spec)
-    return request
+def warn_about_repeats(root: Spec[Any]) -> None:
+    """Log a warning if one spec object appears twice in a tree, because its author may expect it to run once."""
+    seen, level = set[int](), [root]
+    while level := [child for spec in level for child in spec.children.values()]:
+        for spec in level:
+            if id(spec) in seen:
+                _warn_once(spec.ref.queue, spec.ref.name)
+                return
+            seen.add(id(spec))
+
+
+@functools.lru_cache(maxsize=1_024)
+def _warn_once(queue: str, name: str) -> None:
+    remedy = "To run it once before several jobs, use the steps of a Graph."
+    _log.warning(
+        "spec_repeated: a spec of %s/%s appears twice in a tree, so its job runs twice. %s", queue, name, remedy
+    )
 
 
 def merge_by_key(under: JobRef[Any, Any], key: str, children: Mapping[str, Spec[Any]]) -> pb.AddFlowMergeRequest:
@@ -149,7 +169,8 @@ def _put_children(
         _put(node, spec)
 
 
-def _ensure_key(job: types_pb2.JobSpec) -> bool:
+def _ensure_key(root: types_pb2.FlowNode) -> bool:
+    job = root.graph if root.HasField("graph") else root.job
     if job.idempotency_key:
         return False
     job.idempotency_key = f"{_GENERATED_KEY_PREFIX}{secrets.token_hex(16)}"
@@ -158,8 +179,10 @@ def _ensure_key(job: types_pb2.JobSpec) -> bool:
     return True
 
 
-async def _find_flow_id(client: Client, job: types_pb2.JobSpec) -> str:
-    request = receipt_service_pb2.GetReceiptRequest(queue=job.queue, name=job.name, idempotency_key=job.idempotency_key)
+async def _find_flow_id(client: Client, root: types_pb2.FlowNode) -> str:
+    job = root.graph if root.HasField("graph") else root.job
+    queue = next((step.job.queue for step in root.graph.steps if step.HasField("job")), root.job.queue)
+    request = receipt_service_pb2.GetReceiptRequest(queue=queue, name=job.name, idempotency_key=job.idempotency_key)
     try:
         return (await client.call(receipt_service_pb2.GetReceiptResponse, request)).receipt.job_id
     except errors.ReceiptNotFound:

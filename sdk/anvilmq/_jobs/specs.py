@@ -275,6 +275,13 @@ class JobRef(Generic[A, R]):
             require_children(children)
         return Spec(self, *self._build(args, options), dict(children) if children else {}, on_failure)
 
+    def _spec_with_references(self, data: bytes, overrides: Mapping[str, Any]) -> Spec[R]:
+        """Return a spec for a step whose payload the broker completes. Only the worker can check its type."""
+        if self.app.codec is not None:
+            raise TypeError("the broker cannot fill in references in an app with a codec. Pass plain values instead.")
+        encoded = self._encode_options(overrides)
+        return Spec(self, EncodedJob(encoded, data), len(encoded) + len(data) + _FRAMING_BYTES)
+
     def handle(self, job_id: str) -> Handle[R]:
         """Return a handle to an existing job without contacting the broker.
 

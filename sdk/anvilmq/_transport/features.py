@@ -33,7 +33,7 @@ _JOB_TAGS: Final = (
     JobPolicy(keep_failed=0).SerializeToString()[:-1],
 )
 _find_job_tag: Final = re.compile(b"|".join(map(re.escape, _JOB_TAGS))).search
-_JOB_HOLDERS: Final = frozenset({"policy", "job", "jobs", "root", "roots", "children", "template", "steps"})
+_JOB_HOLDERS: Final = frozenset({"policy", "job", "jobs", "root", "roots", "children", "template", "graph", "steps"})
 """The fields of a request that can lead to a JobSpec."""
 
 
@@ -69,6 +69,8 @@ def of_jobs(message: Message) -> dict[str, str]:
     """Return the feature that each newer field needs, for a job or for all the jobs in a request."""
     needed = {}
     for field, value in message.ListFields():
+        if field.name == "graph":
+            needed["a flow with steps"] = "graphs"
         if field.name in _JOB_FIELDS and isinstance(message, JobSpec | JobPolicy):
             needed[field.name] = _JOB_FIELDS[field.name]
         elif field.name in _JOB_HOLDERS and field.message_type:

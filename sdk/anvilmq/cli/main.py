@@ -19,6 +19,7 @@ from anvilmq.cli.commands import (
     dev,
     doctor,
     events,
+    flow_steps,
     flow_templates,
     flows,
     groups,
@@ -152,13 +153,15 @@ def _workers() -> typer.Typer:
 
 
 def _flows() -> typer.Typer:
-    group = _group("Manage flows, which are trees of dependent jobs.")
+    group = _group("Manage flows, which are graphs of steps or trees of dependent jobs.")
     register(group, "add", flows.add)
     register(group, "run", flows.run)
     register(group, "list", flows.list_flows)
     register(group, "get", flows.get_flow)
     register(group, "tree", flows.tree)
+    register(group, "steps", flow_steps.steps)
     register(group, "watch", flows.watch)
+    register(group, "approve", flow_steps.approve)
     register(group, "retry", flows.retry)
     register(group, "cancel", flows.cancel)
     group.add_typer(_flow_templates(), name="template")

@@ -43,16 +43,20 @@ def scheduler(name: str, spec: specs.SchedulerSpec, encode: JsonEncoder) -> sche
 
 
 def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_template_service_pb2.FlowTemplate:
-    """Convert a FlowTemplate, turning its flat list of nodes into a tree.
+    """Convert a FlowTemplate to a graph, or turn its flat list of nodes into a tree.
 
     Raises:
         ManifestError: The nodes do not form a tree with each parent listed before its children.
     """
-    if not spec.nodes:
-        raise ManifestError("nodes: must contain at least the root node")
+    if spec.nodes and spec.steps:
+        raise ManifestError("steps: cannot be combined with nodes; remove one of them")
+    if not spec.nodes and not spec.steps:
+        raise ManifestError("nodes: must contain at least the root node, unless the flow has steps")
     message = flow_template_service_pb2.FlowTemplate(
         name=name, parameters=[_parameter(param, encode) for param in spec.params]
     )
+    if spec.steps:
+        message.root.graph.CopyFrom(types_pb2.Graph(name=name, steps=[_step(step, encode) for step in spec.steps]))
     by_name: dict[str, types_pb2.FlowNode] = {}
     for index, node in enumerate(spec.nodes):
         if node.name in by_name:
@@ -121,6 +125,24 @@ def _schedule(spec: specs.SchedulerSpec) -> scheduler_service_pb2.Schedule:
         message.every_ms, message.offset_ms = spec.every_seconds * 1_000, spec.offset_seconds * 1_000
     else:
         message.cron, message.time_zone = spec.schedule or "", spec.time_zone
+    return message
+
+
+def _step(step: specs.Step, encode: JsonEncoder) -> types_pb2.Step:
+    message = types_pb2.Step(
+        name=step.name,
+        job=_job(step.job, encode) if step.job else None,
+        signal=types_pb2.StepSignal(timeout_ms=_ms(step.signal.timeout_seconds)) if step.signal else None,
+        depends_on=step.depends_on,
+        run_if=_enum_name("RUN_IF", step.run_if) if step.run_if else None,
+        optional=step.optional,
+        for_each_json=None if step.for_each is msgspec.UNSET else encode(step.for_each).decode(),
+        parallelism=step.parallelism,
+    )
+    if step.when:
+        message.when.value_json = encode(step.when.value).decode()
+        message.when.in_json.extend(encode(value).decode() for value in step.when.is_in)
+        message.when.not_in_json.extend(encode(value).decode() for value in step.when.not_in)
     return message
 
 

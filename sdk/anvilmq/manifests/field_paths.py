@@ -39,7 +39,11 @@ def _translate_path(path: str, document: dict[str, Any]) -> str:
     if is_manifest or not document.keys() & {"spec", "root", "config"}:
         spec = document["spec"] if is_manifest else document
         job = spec.get("jobTemplate") or {}
-        if node_path := re.match(r"root(\.children\[\d+\])*", path):
+        if path.startswith("root.graph."):
+            path = path.removeprefix("root.graph.")
+            if step_path := re.match(r"steps\[(\d+)\]", path):
+                job = spec["steps"][int(step_path[1])].get("job") or {}
+        elif node_path := re.match(r"root(\.children\[\d+\])*", path):
             index = convert.node_index(msgspec.convert(spec["nodes"], list[specs.Node]), path) or 0
             path = f"nodes[{index}]{path[node_path.end() :].replace('.key', '.name')}"
             job = spec["nodes"][index]["job"]

@@ -115,12 +115,41 @@ class Node(_Spec, frozen=True):
     on_failure: Literal["Ignore", "FailParent", "ContinueParent", "BlockParent"] | None = None
 
 
-class TemplateSpec(_Spec, frozen=True):
-    """The spec of a FlowTemplate. Parents are listed before their children."""
+class When(_Spec, frozen=True):
+    """A condition that compares a value with a list."""
 
-    nodes: list[Node]
+    value: Any
+    is_in: list[Any] = msgspec.field(default_factory=list, name="in")
+    not_in: list[Any] = msgspec.field(default_factory=list)
+
+
+class Signal(_Spec, frozen=True):
+    """The options of a step that waits for a signal."""
+
+    timeout_seconds: PositiveSeconds = 0
+
+
+class Step(_Spec, frozen=True):
+    """One step of a graph."""
+
+    name: str
+    job: JobTemplate | None = None
+    signal: Signal | None = None
+    depends_on: list[str] = msgspec.field(default_factory=list)
+    run_if: Literal["Succeeded", "Failed", "Finished"] | None = None
+    when: When | None = None
+    optional: bool = False
+    for_each: Any = UNSET
+    parallelism: Annotated[int, Meta(ge=1, le=1_000_000)] = 0
+
+
+class TemplateSpec(_Spec, frozen=True):
+    """The spec of a FlowTemplate, which has either steps or nodes. Parent nodes are listed before their children."""
+
+    nodes: list[Node] = msgspec.field(default_factory=list)
     params: list[Param] = msgspec.field(default_factory=list)
     deletion_policy: Literal["Delete", "Retain"] = "Delete"
+    steps: list[Step] = msgspec.field(default_factory=list)
 
 
 class RateLimit(_Spec, frozen=True):

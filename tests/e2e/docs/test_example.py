@@ -57,6 +57,9 @@ def test_example_runs_jobs_and_cleans_up(hello: subprocess.Popen[str], sig: sign
     first = _read_until(hello, r"shipment 6: box-600, box-601 shipped")
     if "customer-1: invoiced" not in first:
         first += _read_until(hello, "customer-1: invoiced")
+    if "graph restock" not in first:
+        first += _read_until(hello, "graph restock")
+    assert "graph restock: ordered 2 products for 110 euros" in first
     assert re.findall(r"group customer-1: (authorized|charged|invoiced)", first)[:3] == [
         "authorized",
         "charged",

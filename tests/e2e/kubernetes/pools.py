@@ -9,15 +9,10 @@ from anvilmq_proto.v1 import job_service_pb2, types_pb2
 from tests.e2e.kubernetes.resources import ADMIN, BROKER, POD, resource
 from tests.support.broker_process import free_ports
 from tools.cluster import images
+from tools.cluster.examples import RESTRICTED
 
 WAIT = "240s"
 JOB_PODS = "anvilmq.io/job-id"
-RESTRICTED = {
-    "runAsNonRoot": True,
-    "allowPrivilegeEscalation": False,
-    "capabilities": {"drop": ["ALL"]},
-    "seccompProfile": {"type": "RuntimeDefault"},
-}
 
 
 def pool(name, **spec):

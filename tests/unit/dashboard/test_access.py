@@ -75,6 +75,7 @@ async def test_read_only_token_cannot_perform_any_action(site):
     targets = {
         "job": job_id,
         "flow": await site.add_failed_flow(1, 2),
+        "step": f"{await site.add_graph()}&signal=approve",
         "queue": "billing",
         "group": "customer",
         "scheduler": "report",

@@ -22,7 +22,7 @@ from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.messages.jobs import CancelJob
 from anvilmq_broker.domain.messages.maintenance import GetInfo
 from anvilmq_broker.domain.messages.workers import AddCredit, DrainWorker, GoAway, OpenSession, SessionEnded
-from anvilmq_broker.ipc import client, link, server
+from anvilmq_broker.ipc import link, server
 from anvilmq_broker.ipc.client import SocketBroker
 from anvilmq_broker.ipc.link import BuildMismatch, EngineLost
 from anvilmq_broker.ipc.server import SocketHub
@@ -162,7 +162,7 @@ async def test_overload_rejects_adds_before_other_calls_and_never_rejects_settle
     await asyncio.sleep(0)
     rejection = await broker.submit(_add(bytes(1 << 20)))
     assert isinstance(rejection, errors.Rejection)
-    assert (rejection.reason, rejection.retry_after_ms) == ("OVERLOADED", client.OVERLOADED_RETRY_AFTER_MS)
+    assert (rejection.reason, rejection.retry_after_ms) == ("OVERLOADED", 200)
     one_mebibyte = CancelJob(JobRef(1, 1), "x" * (1 << 20))
     open_calls += [asyncio.ensure_future(broker.submit(one_mebibyte)) for _ in range(2)]
     await asyncio.sleep(0)

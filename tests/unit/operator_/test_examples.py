@@ -30,9 +30,9 @@ async def apply(harness: Harness, name: str) -> list[tuple[str, str]]:
 
 async def test_definition_examples_are_applied(harness: Harness) -> None:
     await harness.broker_ready()
-    for file in ("scheduler.yaml", "flowtemplate.yaml", "scheduler-flow.yaml", "queue.yaml"):
+    for file in ("scheduler.yaml", "flowtemplate.yaml", "scheduler-flow.yaml", "queue.yaml", "graph.yaml"):
         for kind, name in await apply(harness, file):
-            assert harness.reason(kind, name) == "Applied", harness.status(kind, name)
+            assert kind == "WorkerPool" or harness.reason(kind, name) == "Applied", harness.status(kind, name)
     assert (await harness.scheduler("nightly-import")).problem_reason == ""
 
 

@@ -6,7 +6,13 @@ import pytest
 
 from anvilmq.admin import Admin
 from anvilmq_operator import conditions, definitions, model
-from anvilmq_proto.v1 import flow_service_pb2, queue_service_pb2, scheduler_service_pb2, worker_service_pb2
+from anvilmq_proto.v1 import (
+    flow_service_pb2,
+    job_service_pb2,
+    queue_service_pb2,
+    scheduler_service_pb2,
+    worker_service_pb2,
+)
 from tests.unit.operator_.harness import MANAGER, make_scheduler
 from tests.unit.operator_.test_flows import make_run, make_template
 
@@ -154,3 +160,49 @@ async def test_definition_from_another_namespace_is_taken_over_only_on_request(h
     await harness.converge(*NIGHTLY)
     assert harness.reason(*NIGHTLY) == "Applied"
     assert (await harness.scheduler("nightly")).owner.namespace == "shop"
+
+
+STEPS = [
+    {"name": "alert", "dependsOn": ["approve"], "runIf": "Failed", "job": {"queue": "mail", "name": "alert"}},
+    {"name": "approve", "dependsOn": ["load"], "signal": {}},
+    {"name": "load", "forEach": ["$(params.n)"], "job": {"queue": "reports", "name": "load"}},
+]
+
+
+def make_graph(steps):
+    template = make_template(steps=steps)
+    del template["spec"]["nodes"]
+    return template
+
+
+async def test_status_lists_the_steps_of_a_graph_in_running_order(harness, admin):
+    def states():
+        return [(step["name"], step["state"], step.get("message")) for step in harness.status(*RUN)["steps"]]
+
+    await apply(harness, "FlowTemplate", make_graph(STEPS))
+    template = harness.status("FlowTemplate", "import")
+    assert (template["nodeCount"], template["queues"]) == (3, ["mail", "reports"])
+    await apply(harness, "FlowRun", make_run())
+    await poll(harness)
+    assert states() == [("load", "Running", "0/1 items"), ("approve", "Pending", None), ("alert", "Pending", None)]
+
+    await work(admin, COMPLETE)
+    flow_id = harness.status(*RUN)["flowId"]
+    assert (await poll(harness))["message"].endswith(f"kubectl anvilmq flow approve {flow_id} approve")
+    assert states()[1] == ("approve", "AwaitingSignal", None)
+    harness.api.forget()
+    await poll(harness)
+    assert harness.api.writes() == []
+
+    await admin.signal_job(job_service_pb2.SignalJobRequest(job_id=flow_id, name="approve"))
+    assert (await poll(harness))["status"] == "True"
+    assert states()[1:] == [
+        ("approve", "Succeeded", None),
+        ("alert", "Skipped", "skipped because no dependency failed"),
+    ]
+
+
+async def test_a_cycle_is_reported_with_the_field_of_the_manifest(harness):
+    await apply(harness, "FlowTemplate", make_graph([*STEPS[:2], STEPS[2] | {"dependsOn": ["alert"]}]))
+    message = conditions.find(harness.status("FlowTemplate", "import"), "Ready")["message"]
+    assert "spec.steps[0].dependsOn: the dependencies form a cycle (alert -> approve -> load -> alert)" in message

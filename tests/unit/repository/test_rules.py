@@ -45,8 +45,8 @@ def test_every_rule_has_a_test() -> None:
 
 
 def test_unknown_rule_number_is_rejected() -> None:
-    with pytest.raises(ValueError, match=r"there is no rule '9\.9'"):
-        rules.rule("9.9")
+    with pytest.raises(ValueError, match=r"there is no rule '99\.9'"):
+        rules.rule("99.9")
 
 
 def test_rules_are_found_above_functions_and_classes_and_nowhere_else() -> None:

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from anvilmq import Anvil, Job, errors
+from anvilmq._app.flow_plans import to_root
 from anvilmq._jobs.attempts import Attempt
-from anvilmq._jobs.flow_calls import flow_request
 from anvilmq.jobs import Spec
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
@@ -45,7 +45,7 @@ def tree(app: Anvil, **options: Any) -> Spec[str]:
 
 
 def test_request_includes_keys_policies_and_options(harness: Harness) -> None:
-    root = flow_request(tree(harness.app, labels={"a": "b"})).root
+    root = to_root(tree(harness.app, labels={"a": "b"}))
     assert (root.key, root.job.queue, dict(root.job.labels), root.job.data) == ("", "albums", {"a": "b"}, b'"a"')
     cover, back = root.children
     assert (cover.key, cover.on_failure, cover.job.policy.max_attempts) == ("cover", 2, 5)
@@ -58,7 +58,7 @@ def test_unknown_failure_policy_lists_valid_values(harness: Harness) -> None:
     with pytest.raises(
         ValueError, match="must be one of ignore, fail_parent, continue_parent, block_parent, got 'explode'"
     ):
-        flow_request(resize.spec(1, on_failure="explode"))
+        to_root(resize.spec(1, on_failure="explode"))
 
 
 async def test_bulk_and_schedule_reject_flows(harness: Harness) -> None:

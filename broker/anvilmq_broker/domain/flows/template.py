@@ -155,7 +155,7 @@ def record(template: Template, *, nodes: bool = True) -> TemplateRecord:
         spec,
         template.owner,
         template.content_hash,
-        len(template.spec.nodes),
+        sum(node.step is None or node.parent >= 0 for node in template.spec.nodes),
         template.created_ms,
         template.updated_ms,
     )

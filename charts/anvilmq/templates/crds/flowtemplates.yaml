@@ -43,8 +43,8 @@ spec:
       openAPIV3Schema:
         type: object
         description: >-
-          FlowTemplate defines a parameterized tree of jobs that is stored in the namespace's broker. Run it once with a
-          FlowRun, or repeatedly with a JobScheduler. Each job runs after all of its children have finished.
+          FlowTemplate defines a parameterized flow that is stored in the namespace's broker, as a graph of steps or a
+          tree of jobs. Run it once with a FlowRun, or repeatedly with a JobScheduler.
         required: [spec]
         x-kubernetes-validations:
         - rule: size(self.metadata.name) <= 63
@@ -55,11 +55,13 @@ spec:
             description: >-
               The jobs that each run of this template creates, their dependencies, and the parameters that a run can
               set.
-            required: [nodes]
+            x-kubernetes-validations:
+            - rule: has(self.nodes) != has(self.steps)
+              message: a template is either a tree or a graph; set exactly one of nodes and steps
             properties:
               params:
                 type: array
-                description: Parameters that the template accepts. Jobs in spec.nodes refer to them as $(params.NAME).
+                description: Parameters that the template accepts. Jobs refer to them as $(params.NAME).
                 maxItems: 32
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [name]
@@ -299,6 +301,261 @@ spec:
                         BlockParent keeps the parent waiting until this job is retried successfully or removed. Defaults
                         to Ignore.
                       enum: [Ignore, FailParent, ContinueParent, BlockParent]
+              steps:
+                type: array
+                description: >-
+                  Steps to run, in any order. Each starts when the steps that it depends on have finished. Set exactly
+                  one of nodes and steps.
+                minItems: 1
+                maxItems: 256
+                x-kubernetes-list-type: map
+                x-kubernetes-list-map-keys: [name]
+                x-kubernetes-validations:
+                - rule: self.exists(s, has(s.job))
+                  message: the flow belongs to the queue of its first job; add at least one step with a job
+                items:
+                  type: object
+                  description: A step runs a job, runs a job for each item of an array, or waits for a signal.
+                  required: [name]
+                  x-kubernetes-validations:
+                  - rule: has(self.job) != has(self.signal)
+                    message: a step runs a job or waits for a signal; set exactly one of job and signal
+                  properties:
+                    name:
+                      type: string
+                      description: Name of the step, unique within the template. It cannot contain dots.
+                      maxLength: 63
+                      pattern: ^[A-Za-z0-9_][A-Za-z0-9_-]{0,62}$
+                    dependsOn:
+                      type: array
+                      description: Steps that must finish first, in addition to those whose results this step uses.
+                      maxItems: 256
+                      x-kubernetes-list-type: atomic
+                      items:
+                        type: string
+                        description: Name of a step.
+                        maxLength: 63
+                    runIf:
+                      type: string
+                      description: >-
+                        Outcome of the dependencies that lets the step run. Succeeded runs it if none failed, Failed runs
+                        it if at least one did, and Finished runs it in both cases. Otherwise, the step is skipped.
+                        Defaults to Succeeded.
+                      enum: [Succeeded, Failed, Finished]
+                    when:
+                      type: object
+                      description: Condition that is checked after runIf. The step is skipped if it is not met.
+                      required: [value]
+                      properties:
+                        value:
+                          type: string
+                          description: Value to compare, such as $(steps.check.result.ok) or $(params.environment).
+                          minLength: 1
+                          maxLength: 1024
+                        in:
+                          type: array
+                          description: The step runs if the value is one of these. Set exactly one of in and notIn.
+                          minItems: 1
+                          maxItems: 64
+                          x-kubernetes-list-type: atomic
+                          items:
+                            description: A string, number, boolean or null.
+                            nullable: true
+                            x-kubernetes-preserve-unknown-fields: true
+                        notIn:
+                          type: array
+                          description: The step is skipped if the value is one of these.
+                          minItems: 1
+                          maxItems: 64
+                          x-kubernetes-list-type: atomic
+                          items:
+                            description: A string, number, boolean or null.
+                            nullable: true
+                            x-kubernetes-preserve-unknown-fields: true
+                    optional:
+                      type: boolean
+                      description: >-
+                        If true, a failure of this step does not fail the flow or skip the steps that depend on it.
+                    forEach:
+                      description: >-
+                        An array, or a reference to one such as $(steps.list.result.files). The job runs once per item,
+                        and the step's result is the array of their results.
+                      x-kubernetes-preserve-unknown-fields: true
+                    parallelism:
+                      type: integer
+                      format: int32
+                      description: Maximum number of items to run at a time. If unset, there is no limit.
+                      minimum: 1
+                      maximum: 1000000
+                    signal:
+                      type: object
+                      description: >-
+                        Makes the step wait for the signal with its name, which `kubectl anvilmq flow approve` sends. The
+                        signal's value is the step's result.
+                      properties:
+                        timeoutSeconds:
+                          type: integer
+                          format: int64
+                          description: >-
+                            Fails the step if no signal arrives within this many seconds of its start. If unset, the
+                            step waits indefinitely.
+                          minimum: 1
+                          maximum: 315360000
+                    job:
+                      type: object
+                      description: >-
+                        Job to create for this step, or for each of its items. It accepts the same placeholders as the
+                        job of a node. Its data can also use $(steps.NAME.result), $(steps.NAME.result.FIELD) and, with
+                        forEach, $(item) and $(item.FIELD). Referring to a step makes this one depend on it.
+                      required: [queue, name]
+                      x-kubernetes-validations:
+                      - rule: '!(has(self.data) && has(self.dataJSON))'
+                        message: data and dataJSON are mutually exclusive; leave one out
+                      properties:
+                        queue:
+                          type: string
+                          description: Queue to add the job to. The queue is created automatically.
+                          maxLength: 128
+                          pattern: ^[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}$
+                        name:
+                          type: string
+                          description: Job name. Workers use it to select the handler.
+                          minLength: 1
+                          maxLength: 128
+                          pattern: ^[^\x00-\x1f\x7f]+$
+                        data:
+                          type: object
+                          description: >-
+                            Payload passed to the handler, as an object. It is sent as JSON with sorted keys.
+                            Client-side apply drops nulls and rounds numbers of 2^53 or more, so use dataJSON for such
+                            values.
+                          maxProperties: 4096
+                          x-kubernetes-preserve-unknown-fields: true
+                        dataJSON:
+                          type: string
+                          description: >-
+                            Payload passed to the handler, as a string containing any JSON value. It is sent unchanged.
+                          minLength: 1
+                          maxLength: 1048576
+                        headers:
+                          type: object
+                          description: >-
+                            Metadata sent with the payload, such as trace context. Keys must be lowercase. The total
+                            size is limited to 8 KiB.
+                          maxProperties: 32
+                          additionalProperties:
+                            type: string
+                            description: Value of the header.
+                            maxLength: 8192
+                        labels:
+                          type: object
+                          description: >-
+                            Labels used to find and count jobs in the broker. These are not Kubernetes labels.
+                          maxProperties: 32
+                          additionalProperties:
+                            type: string
+                            description: Value of the label.
+                            maxLength: 128
+                        priority:
+                          type: integer
+                          format: int32
+                          description: >-
+                            Priority of the job. Lower values run first. It does not reorder jobs that have the same
+                            groupId. Defaults to 0.
+                          minimum: 0
+                          maximum: 2097151
+                        delaySeconds:
+                          type: integer
+                          format: int64
+                          description: >-
+                            Number of seconds to wait before the job can start. The delay begins when the step's
+                            dependencies have finished. Defaults to no delay.
+                          minimum: 0
+                          maximum: 315360000
+                        maxAttempts:
+                          type: integer
+                          format: int32
+                          description: >-
+                            Maximum number of attempts, including the first. Defaults to the handler's setting, or
+                            else to the queue's.
+                          minimum: 1
+                          maximum: 1000
+                        backoff:
+                          type: object
+                          description: Delay before a failed job is retried. Defaults to the queue's setting.
+                          properties:
+                            type:
+                              type: string
+                              description: >-
+                                Backoff strategy. Fixed waits delaySeconds before every retry. Exponential doubles the
+                                delay after each retry. Defaults to Exponential.
+                              enum: [Fixed, Exponential]
+                            delaySeconds:
+                              type: integer
+                              format: int64
+                              description: Delay before the first retry, in seconds.
+                              minimum: 0
+                              maximum: 604800
+                            maxDelaySeconds:
+                              type: integer
+                              format: int64
+                              description: Maximum delay between retries, in seconds.
+                              minimum: 0
+                              maximum: 604800
+                            jitterPercent:
+                              type: integer
+                              format: int32
+                              description: Maximum percentage by which each delay is randomly shortened.
+                              minimum: 0
+                              maximum: 100
+                        leaseSeconds:
+                          type: integer
+                          format: int64
+                          description: >-
+                            Duration of a worker's lease on the job (the visibility timeout), in seconds. Workers renew
+                            leases automatically. If the lease expires, the job is requeued, up to maxStalled times.
+                            Defaults to the queue's setting.
+                          minimum: 1
+                          maximum: 3600
+                        attemptTimeoutSeconds:
+                          type: integer
+                          format: int64
+                          description: >-
+                            Maximum duration of one attempt, in seconds. Defaults to the handler's setting, or
+                            else to the queue's.
+                          minimum: 1
+                          maximum: 315360000
+                        expiresAfterSeconds:
+                          type: integer
+                          format: int64
+                          description: >-
+                            Cancels the job if it has not started within this many seconds. If unset, the job does not
+                            expire.
+                          minimum: 1
+                          maximum: 315360000
+                        maxStalled:
+                          type: integer
+                          format: int32
+                          description: >-
+                            Maximum number of times that the job is requeued because its lease expired, such as after a
+                            worker crash. The job fails if its lease expires again. Defaults to the queue's setting.
+                          minimum: 0
+                          maximum: 100
+                        groupId:
+                          type: string
+                          description: >-
+                            ID of the job's group, similar to a partition key. Jobs in a queue that share a group ID
+                            start in order and, by default, run one at a time.
+                          minLength: 1
+                          maxLength: 255
+                        ttlSecondsAfterFinished:
+                          type: integer
+                          format: int64
+                          description: >-
+                            Number of seconds to keep the job after it finishes, regardless of the outcome. Use 0 to
+                            delete it immediately. Defaults to the queue's retention settings.
+                          minimum: 0
+                          maximum: 315360000
           status:
             type: object
             description: Most recently observed state. Populated by the operator.
@@ -323,13 +580,13 @@ spec:
               depth:
                 type: integer
                 format: int32
-                description: Number of levels in the template's dependency tree.
+                description: Number of levels in the template's dependency tree. It is not set for a graph.
                 minimum: 0
                 maximum: 1000
               queues:
                 type: array
                 description: Queues that the template's jobs use.
-                maxItems: 128
+                maxItems: 256
                 x-kubernetes-list-type: atomic
                 items:
                   type: string

@@ -111,7 +111,7 @@ async def remove(
 def lint(cli: Cli, files: Files) -> int:
     """Check template files without contacting a broker.
 
-    Checks the nodes, parameters and placeholders, and exits with code 1 if any are invalid. A broker may be
+    Checks the steps or nodes, parameters and placeholders, and exits with code 1 if any are invalid. A broker may be
     configured with different size limits.
     """
     from anvilmq.cli.input import template_rules

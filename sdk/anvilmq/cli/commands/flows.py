@@ -51,8 +51,18 @@ def add(
 ) -> Awaitable[int]:
     """Add the flows in a file and print their IDs.
 
-    The flows are added atomically. Each flow is a list of nodes, as in a FlowTemplate, with parents listed
-    before their children. The first node is the root, which runs last.
+    The flows are added atomically. As in a FlowTemplate, each flow is a list of steps or a list of nodes. Steps can
+    depend on each other and use each other's results:
+
+    \b
+    steps:
+    - name: list
+      job: {queue: albums, name: list}
+    - name: resize
+      forEach: $(steps.list.result)
+      job: {queue: images, name: resize, data: {url: $(item)}}
+
+    Nodes form a tree, with parents listed before their children. The first node is the root, which runs last.
 
     \b
     nodes:
@@ -78,7 +88,7 @@ def add(
             "--wait, --idempotency-key", f"can only be used with a single flow, but the file has {len(trees)}"
         )
     if key:
-        trees[0].job.idempotency_key = key
+        (trees[0].graph if trees[0].HasField("graph") else trees[0].job).idempotency_key = key
     return _add(cli, entries, trees, wait=wait)
 
 
@@ -169,6 +179,7 @@ async def tree(
     """Show a flow as a tree of jobs and their states.
 
     If a job has more than 20 children, failed and unfinished ones take precedence and the rest are summarized.
+    A graph is shown as in `flow steps`.
     """
     from anvilmq.cli.operations import flow_watching
 
@@ -194,11 +205,24 @@ async def retry(
     flow_id: RootId,
     *,
     reset_attempts: ResetAttempts = False,
+    from_step: Annotated[
+        str | None, option("--from STEP", "Run this finished step of a graph again, and then every step after it.")
+    ] = None,
 ) -> None:
-    """Retry a flow's failed and cancelled jobs, children first."""
+    """Retry a flow's failed and cancelled jobs, children first.
+
+    In a graph, this resets the failed steps and every step after them. Other steps keep their results.
+    """
+    from anvilmq.cli.operations import step_lookup
     from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
+    from anvilmq_proto.v1.job_service_pb2 import RetryJobRequest
 
     async with cli.admin() as admin:
+        if from_step is not None:
+            job_id = step_lookup.named((await step_lookup.fetch(admin, flow_id)).root, from_step)
+            retried = await admin.retry_job(RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts))
+            _print_outcome(cli, retried, step_lookup.describe_retry(from_step, retried.state), flow_id)
+            return
         response = await admin.retry_flow(RetryFlowRequest(flow_id=flow_id, reset_attempts=reset_attempts))
     _print_outcome(cli, response, f"{response.retried_count} retried", flow_id)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final
 
+from anvilmq.cli.input import graph_rules
 from anvilmq.cli.input.validation import check_job
 from anvilmq.manifests.specs import ManifestError
 from anvilmq_broker.domain.errors import Rejection
@@ -27,6 +28,8 @@ def lint(template: pb.FlowTemplate) -> list[str]:
     rejection = parameters.check(_declared(template))
     if rejection is not None:
         return [rejection.message]
+    if template.root.HasField("graph"):
+        return graph_rules.lint(template.root, _declared(template))
     known = {f"params.{parameter.name}" for parameter in template.parameters}
     nodes = list(_walk(template.root, "root"))
     problems = [problem for where, _, node in nodes for problem in _node_errors(node, where, known)]
@@ -53,6 +56,8 @@ def render(template: pb.FlowTemplate, parameters_json: str, run: Mapping[str, st
     bound = parameters.bind(_declared(template), parameters_json, "parameters")
     if isinstance(bound, Rejection):
         raise ManifestError(bound.message)
+    if template.root.HasField("graph"):
+        return graph_rules.render(template.root, _declared(template), parameters_json, run)
     values = {"run.id": _RUN_ID, **run, **{f"params.{name}": value for name, value in bound.items()}}
     root = types_pb2.FlowNode()
     root.CopyFrom(template.root)
@@ -120,8 +125,11 @@ def _string_fields(job: types_pb2.JobSpec) -> Iterator[tuple[str, str]]:
 
 
 def _texts(node: types_pb2.FlowNode) -> Iterator[str]:
-    yield from (text for _, text in _string_fields(node.job))
-    yield node.job.data.decode(errors="replace")
+    for job in (node.job, *(step.job for step in node.graph.steps)):
+        yield from (text for _, text in _string_fields(job))
+        yield job.data.decode(errors="replace")
+    for step in node.graph.steps:
+        yield from (step.for_each_json, step.when.value_json)
 
 
 def _names(text: str) -> Iterator[str]:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import shutil
+from collections import Counter
 from typing import TYPE_CHECKING, Final, Self
 
 from anvilmq.cli import exits
 from anvilmq.cli.operations.results import create_waiter
-from anvilmq.cli.output import flow_trees, flow_views, tables
+from anvilmq.cli.output import flow_graphs, flow_trees, flow_views, tables
 from anvilmq.cli.output.terminal import escape_controls
-from anvilmq.tooling import job_reasons
+from anvilmq.tooling import flow_steps, job_reasons
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse
 
@@ -41,19 +42,28 @@ async def watch(cli: Cli, admin: Admin, request: GetFlowRequest) -> int:
     return exits.FAILED
 
 
-def print_tree(cli: Cli, flow: GetFlowResponse, *, fold: bool = True) -> None:
+def print_tree(cli: Cli, flow: GetFlowResponse, *, fold: bool = True, as_steps: bool = False) -> None:
     """Print a flow to stdout in the selected output format."""
     if not cli.printer.format.is_table:
         cli.printer.message(flow)
         return
     max_width = shutil.get_terminal_size().columns if cli.terminal.out_is_tty else None
-    for line in flow_trees.lines(flow.root, cli.now_ms(), fold=fold):
+    for line in _lines(flow, cli.now_ms(), fold=fold, as_steps=as_steps):
         cli.terminal.out(line if max_width is None else tables.truncate(escape_controls(line), max_width))
-    cli.terminal.out(progress_line(flow))
+    if not flow_steps.is_graph(flow.root):
+        cli.terminal.out(progress_line(flow))
+
+
+def _lines(flow: GetFlowResponse, now_ms: int, *, fold: bool = True, as_steps: bool = False) -> list[str]:
+    draw = flow_graphs.lines if as_steps or flow_steps.is_graph(flow.root) else flow_trees.lines
+    return draw(flow.root, now_ms, fold=fold)
 
 
 def progress_line(flow: GetFlowResponse) -> str:
     """Summarize the flow's progress in one line."""
+    if flow_steps.is_graph(flow.root):
+        phases = Counter(step.phase for step in flow_steps.in_running_order(flow.root))
+        return f"steps: {', '.join(f'{count} {phase}' for phase, count in phases.items())}"
     return f"{flow_views.progress_text(flow.counts)} finished: {flow_views.counts_text(flow.counts)}"
 
 
@@ -85,7 +95,7 @@ class _LiveProgress:
         if self._live is not None:
             from rich.text import Text
 
-            drawn = [*flow_trees.lines(flow.root, self._cli.now_ms()), progress_line(flow)]
+            drawn = [*_lines(flow, self._cli.now_ms()), progress_line(flow)]
             self._live.update(Text(escape_controls("\n".join(drawn)), no_wrap=True, overflow="ellipsis"), refresh=True)
         elif self._cli.clock.monotonic() - self._reported_at >= REPORT_INTERVAL_S:
             self._reported_at = self._cli.clock.monotonic()

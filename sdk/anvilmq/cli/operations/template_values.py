@@ -52,9 +52,9 @@ def print_tree(cli: Cli, root: FlowNode) -> None:
         return
     for line in flow_views.tree_lines(root):
         cli.terminal.out(line)
-    for node in _walk(root):
-        data = node.job.data.decode(errors="replace")
-        cli.terminal.out(f"{node.key or 'root'}: {data}" if data else f"{node.key or 'root'}: no data")
+    steps = [(step.name, step.job) for step in root.graph.steps if step.HasField("job")]
+    for name, job in steps or [(node.key or "root", node.job) for node in _walk(root)]:
+        cli.terminal.out(f"{name}: {job.data.decode(errors='replace') or 'no data'}")
 
 
 def _walk(node: FlowNode) -> Iterable[FlowNode]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from anvilmq.cli.output import job_views
+from anvilmq.cli.output import flow_graphs, job_views
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
 from anvilmq.tooling import proto_values, time_text
@@ -83,7 +83,7 @@ def template(now_ms: int) -> View[templates.FlowTemplate]:
             ("Description", template.description),
             ("Parameters", "\n".join(_parameter(parameter) for parameter in template.parameters)),
             ("Nodes", str(template.node_count or "")),
-            ("Tree", "\n".join(tree_lines(template.root))),
+            ("Steps" if template.root.HasField("graph") else "Tree", "\n".join(tree_lines(template.root))),
             ("Owner", _owner(template)),
             ("Hash", template.content_hash),
             ("Created", time_text.relative(template.created_at_ms, now_ms)),
@@ -107,7 +107,9 @@ def upserted() -> View[templates.UpsertFlowTemplateResponse]:
 
 
 def tree_lines(node: types.FlowNode, head: str = "", indent: str = "") -> list[str]:
-    """Draw a template's nodes as a tree."""
+    """Draw a template's nodes as a tree, or list its steps."""
+    if node.HasField("graph"):
+        return flow_graphs.definition_lines(node.graph)
     policy = proto_values.enum_label(types.ChildFailurePolicy, node.on_failure)
     parts = [f"{node.key}  " if node.key else "", f"{node.job.queue}/{node.job.name}", f"  {policy}" if policy else ""]
     lines = [f"{head}{''.join(parts)}"]

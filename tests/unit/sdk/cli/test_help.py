@@ -31,7 +31,8 @@ def test_command_list():
         "schedule list", "schedule get", "schedule preview", "schedule run", "schedule suspend", "schedule resume",
         "schedule rm", "schedule apply", "schedule lint", "schedule backfill",
         "receipt list", "receipt get", "receipt release", "receipt rm",
-        "flow add", "flow run", "flow list", "flow get", "flow tree", "flow watch", "flow retry", "flow cancel",
+        "flow add", "flow run", "flow list", "flow get", "flow tree", "flow steps", "flow watch", "flow approve",
+        "flow retry", "flow cancel",
         "flow template list", "flow template get", "flow template apply", "flow template rm", "flow template lint",
         "flow template render",
     }  # fmt: skip

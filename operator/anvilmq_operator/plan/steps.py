@@ -1,0 +1,56 @@
+"""Describes the steps of a graph in the status of a FlowRun."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from anvilmq.tooling import flow_steps
+from anvilmq_operator import conditions
+from anvilmq_proto.v1 import flow_service_pb2
+
+MAX_STEPS: Final = 256
+"""The same limit as for the steps of a FlowTemplate."""
+_MAX_MESSAGE: Final = 256
+_STATES: Final[dict[flow_steps.Phase, str]] = {
+    "pending": "Pending",
+    "queued": "Queued",
+    "running": "Running",
+    "awaiting_signal": "AwaitingSignal",
+    "completed": "Succeeded",
+    "failed": "Failed",
+    "cancelled": "Cancelled",
+    "skipped": "Skipped",
+}
+
+Statuses = list[dict[str, Any]]
+
+
+def statuses(root: flow_service_pb2.FlowTree) -> Statuses:
+    """Return the value of `status.steps`, in running order."""
+    return [_status(step) for step in flow_steps.in_running_order(root)[:MAX_STEPS]]
+
+
+def awaited_signal(steps: Statuses, flow_id: str) -> str:
+    """Tell the user how to continue a flow that is waiting for a signal, or return an empty string."""
+    name = next((step["name"] for step in steps if step["state"] == _STATES["awaiting_signal"]), "")
+    return (
+        name and f"step {name} is waiting for its signal; send it with: kubectl anvilmq flow approve {flow_id} {name}"
+    )
+
+
+def is_about_signal(message: str) -> bool:
+    """Return whether a status message came from `awaited_signal`."""
+    return message.startswith("step ")
+
+
+def _status(step: flow_steps.FlowStep) -> dict[str, Any]:
+    job = step.job
+    fields = {
+        "name": step.name,
+        "state": _STATES[step.phase],
+        "jobId": job.job_id,
+        "startTime": job.started_at_ms and conditions.rfc3339(job.started_at_ms),
+        "completionTime": job.finished_at_ms and conditions.rfc3339(job.finished_at_ms),
+        "message": (job.finish_message or step.items)[:_MAX_MESSAGE],
+    }
+    return {name: value for name, value in fields.items() if value}

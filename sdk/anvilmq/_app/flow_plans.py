@@ -1,0 +1,112 @@
+"""Gives trees, graphs and pipelines one form, so that they can be added, stored and scheduled in the same way."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from anvilmq import _codec, errors
+from anvilmq._jobs import flow_calls
+from anvilmq._jobs.specs import JobRef, Spec, not_a_spec_error
+from anvilmq._producer.protocols import JobType
+from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._transport.steps import Steps, drive, drive_sync
+from anvilmq.durations import Duration
+from anvilmq.flows import FlowHandle
+from anvilmq.graphs import Graph, Pipeline, Shape, Step
+from anvilmq_proto.v1 import types_pb2
+
+Flow = Spec[Any] | Graph | Pipeline
+FindRef = Callable[[types_pb2.Job], JobRef[Any, Any]]
+
+
+class Plan(NamedTuple):
+    """A flow that is ready to be sent.
+
+    Attributes:
+        specs: The jobs that middleware sees.
+        put: Fills in the root of a request, given the specs with the middleware's headers.
+        handle: Returns a handle, given a way to refer to the root, the flow's ID and whether it existed.
+    """
+
+    specs: list[Spec[Any]]
+    put: Callable[[types_pb2.FlowNode, Sequence[Spec[Any]]], None]
+    handle: Callable[[FindRef, str, bool], FlowHandle[Any]]
+
+
+def plan(flow: Flow) -> Plan:
+    """Prepare a flow. A value of the wrong type is reported when its specs go through the middleware."""
+    if not isinstance(flow, Graph | Pipeline):
+        if isinstance(flow, Spec):
+            flow_calls.warn_about_repeats(flow)
+        return Plan(
+            [flow],
+            lambda root, specs: flow_calls.put_tree(root, specs[0]),
+            lambda _, flow_id, existing: FlowHandle(flow.ref, flow_id, existing=existing),
+        )
+    graph, shape = flow._to_graph() if isinstance(flow, Pipeline) else (flow, None)  # noqa: SLF001
+    specs = dict(graph._specs)  # noqa: SLF001
+    if not specs:
+        raise ValueError(f"{graph!r} needs at least one step with a job")
+
+    def handle(find_ref: FindRef, flow_id: str, existing: bool) -> FlowHandle[Any]:
+        root = find_ref(types_pb2.Job(queue=next(iter(specs.values())).wire.queue, name=graph.name, jobless=True))
+        if shape is None:
+            return FlowHandle(root, flow_id, existing=existing)
+        return _PipelineHandle(root, flow_id, existing, shape, specs)
+
+    return Plan(list(specs.values()), graph._put, handle)  # noqa: SLF001
+
+
+def to_root(flow: Flow) -> types_pb2.FlowNode:
+    """Build a flow's root without running middleware."""
+    if not isinstance(flow, Spec | Graph | Pipeline):
+        raise not_a_spec_error(flow, "a flow must be a Graph, a chain or a Spec")
+    planned, root = plan(flow), types_pb2.FlowNode()
+    planned.put(root, planned.specs)
+    return root
+
+
+class _PipelineHandle(FlowHandle[Any]):
+    """Returns the result of a pipeline's last jobs, decoded to their declared types."""
+
+    __slots__ = ("_shape", "_specs")
+
+    def __init__(
+        self, root: JobType[Any], flow_id: str, existing: bool, shape: Shape, specs: Mapping[str, Spec[Any]]
+    ) -> None:
+        super().__init__(root, flow_id, existing=existing)
+        self._shape = shape
+        self._specs = specs
+
+    async def result(self, *, timeout: Duration | None = None) -> Any:
+        return await drive(self._decode(await super().result(timeout=timeout)))
+
+    def result_sync(self, *, timeout: Duration | None = None) -> Any:
+        forbid_on_loop("result")
+        return drive_sync(self._decode(super().result_sync(timeout=timeout)))
+
+    def _decode(self, results: Mapping[str, Any]) -> Steps[Any]:
+        values = {name: (msgspec.json.encode(value), _codec.JSON) for name, value in results.items()}
+        if any(name not in values for name in _names(self._shape)):
+            # The root omits results that are too large or are not JSON.
+            children = yield self._client.run(flow_calls.get_children, self.id)
+            values |= {child.key: (child.value, child.value_content_type) for child in children}
+
+        def decode(shape: Shape) -> Any:
+            if not isinstance(shape, Step):
+                return [decode(part) for part in shape]
+            if shape.name not in values:
+                raise errors.JobNotFound(
+                    f"step {shape.name!r} of flow {self.id} has been removed, along with its result"
+                )
+            ref = self._specs[shape.name].ref
+            return _codec.decode(*values[shape.name], ref.result_type, ref.app.codec)
+
+        return decode(self._shape)
+
+
+def _names(shape: Shape) -> list[str]:
+    return [shape.name] if isinstance(shape, Step) else [name for part in shape for name in _names(part)]

@@ -1,0 +1,79 @@
+"""Stores a flow that was built in Python as a template."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, MutableMapping
+from typing import Any, Final
+
+import msgspec
+
+from anvilmq import _codec
+from anvilmq._jobs import flow_calls, references
+from anvilmq._producer.client import Client
+from anvilmq._transport import features
+from anvilmq_proto.v1 import flow_template_service_pb2 as pb
+from anvilmq_proto.v1 import types_pb2
+
+_TYPES: Final[dict[type, pb.ParameterType]] = {
+    str: pb.PARAMETER_TYPE_STRING,
+    int: pb.PARAMETER_TYPE_INTEGER,
+    float: pb.PARAMETER_TYPE_NUMBER,
+    bool: pb.PARAMETER_TYPE_BOOLEAN,
+    dict: pb.PARAMETER_TYPE_OBJECT,
+    list: pb.PARAMETER_TYPE_ARRAY,
+}
+
+
+def build(name: str, root: types_pb2.FlowNode, parameters: Mapping[str, Any], description: str) -> pb.FlowTemplate:
+    """Return a template whose jobs arrive exactly as they would from `add_flow`, apart from their references."""
+    declared = [_parameter(key, value) for key, value in parameters.items()]
+    template = pb.FlowTemplate(name=name, description=description, parameters=declared, root=root)
+    _escape_node(template.root)
+    return template
+
+
+async def store(client: Client, template: pb.FlowTemplate, *, dry_run: bool = False) -> bool:
+    """Create or update a template, and return whether it changed."""
+    request = pb.UpsertFlowTemplateRequest(template=template, dry_run=dry_run)
+    await features.check(client.transport(), request, flow_calls.FLOW_TIMEOUT_S)
+    return (await client.call(pb.UpsertFlowTemplateResponse, request)).outcome != types_pb2.UPSERT_OUTCOME_UNCHANGED
+
+
+def _parameter(name: str, value: Any) -> pb.FlowParameter:
+    is_required = isinstance(value, type)
+    if (kind := _TYPES.get(value if is_required else type(value))) is None:
+        raise TypeError(
+            f"parameters[{name!r}]: must be str, int, float, bool, dict, list or such a value, got {value!r}"
+        )
+    return pb.FlowParameter(
+        name=name, type=kind, default_json=None if is_required else msgspec.json.encode(value).decode()
+    )
+
+
+def _escape_node(node: types_pb2.FlowNode) -> None:
+    if node.HasField("graph"):
+        # The payloads of steps are already escaped.
+        _escape_values(node.graph.labels)
+        for step in node.graph.steps:
+            if step.HasField("job"):
+                _escape_strings(step.job)
+        return
+    if node.job.content_type in ("", _codec.JSON):
+        node.job.data = references.escape(node.job.data)
+    _escape_strings(node.job)
+    for child in node.children:
+        _escape_node(child)
+
+
+def _escape_strings(job: types_pb2.JobSpec) -> None:
+    job.group_id, job.idempotency_key = _escape(job.group_id), _escape(job.idempotency_key)
+    _escape_values(job.headers)
+    _escape_values(job.labels)
+
+
+def _escape_values(values: MutableMapping[str, str]) -> None:
+    values.update({key: _escape(text) for key, text in values.items()})
+
+
+def _escape(text: str) -> str:
+    return text.replace("$(", "$$(")

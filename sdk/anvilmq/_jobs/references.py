@@ -1,0 +1,96 @@
+"""`Reference`, which `anvilmq.graphs` exports, and the encoding of values that contain references."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final, NamedTuple, NoReturn
+
+import msgspec
+
+from anvilmq import _codec, errors
+
+_FIELD: Final = re.compile(r'[^.()"\\\x00-\x1f]+')
+_JSON_STRING: Final = re.compile(rb'("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?')
+_MARK: Final = b"\x00"
+"""Encloses a reference while a value is being encoded. JSON cannot contain this byte."""
+
+Scalar = str | int | float | bool | None
+
+
+class Condition(NamedTuple):
+    """The `when` option of a step. Create one with `Reference.is_in` or `Reference.not_in`."""
+
+    value: Reference
+    options: tuple[Scalar, ...]
+    negated: bool
+
+
+class Reference:
+    """A value that the broker fills in before a step starts, such as the result of an earlier step.
+
+    Index it to refer to a field or an array element, as in `listing.result["files"][0]`.
+    """
+
+    __slots__ = ("_name",)
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __repr__(self) -> str:
+        return f"<reference to {self._name}>"
+
+    def __getitem__(self, field: str | int) -> Reference:
+        if not self._name.startswith(("steps.", "item")):
+            raise TypeError(f"{self!r} cannot be indexed. Only results and items can.")
+        if not (type(field) is int and field >= 0) and not (isinstance(field, str) and _FIELD.fullmatch(field)):
+            raise ValueError(f'a field must be an index from 0, or a name without . ( ) " or \\, got {field!r}')
+        return Reference(f"{self._name}.{field}")
+
+    def _unavailable(self, *_: object) -> NoReturn:
+        raise TypeError(f"{self!r} has no value until the flow runs. Pass it as a whole value in a step's payload.")
+
+    # These would otherwise silently send the repr, always be true, or index forever.
+    __str__ = __format__ = __bool__ = __iter__ = _unavailable
+
+    def is_in(self, *options: Scalar) -> Condition:
+        """Return a condition that runs a step only if the value equals one of the options.
+
+        Args:
+            *options: Up to 64 strings, numbers, booleans or None.
+        """
+        return Condition(self, options, negated=False)
+
+    def not_in(self, *options: Scalar) -> Condition:
+        """Return a condition that skips a step if the value equals one of the options.
+
+        Args:
+            *options: Up to 64 strings, numbers, booleans or None.
+        """
+        return Condition(self, options, negated=True)
+
+
+def encode(value: Any) -> tuple[bytes, bool]:
+    """Return a value as JSON in the syntax of steps, and whether it contains references. Raises PayloadInvalid."""
+
+    def mark(custom: object) -> object:
+        if isinstance(custom, Reference):
+            return msgspec.Raw(_MARK + custom._name.encode() + _MARK)  # noqa: SLF001
+        if isinstance(getattr(custom, "result", None), Reference):
+            raise TypeError(f"{custom!r} is not a value. Pass step.result, or list the step in depends_on")
+        return _codec.encode_custom(custom)
+
+    try:
+        pieces = msgspec.json.encode(value, enc_hook=mark).split(_MARK)
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
+        raise errors.PayloadInvalid("$", f"{type(value).__name__} cannot be encoded: {error}") from error
+    pieces[::2] = map(escape, pieces[::2])
+    pieces[1::2] = [b'"$(%s)"' % name for name in pieces[1::2]]
+    return b"".join(pieces), len(pieces) > 1
+
+
+def escape(data: bytes) -> bytes:
+    """Keep the broker from treating `$(` in JSON as a placeholder."""
+    if b"$(" not in data:
+        return data
+    # The broker does not scan object keys, which are the strings before a colon.
+    return _JSON_STRING.sub(lambda match: match[0] if match[2] else match[1].replace(b"$(", b"$$("), data)

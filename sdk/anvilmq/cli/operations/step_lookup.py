@@ -1,0 +1,52 @@
+"""Finds the step of a graph that a command applies to."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from anvilmq.cli import exits
+from anvilmq.tooling import flow_steps
+from anvilmq_proto.v1 import types_pb2
+from anvilmq_proto.v1.flow_service_pb2 import FlowTree, GetFlowRequest, GetFlowResponse
+
+if TYPE_CHECKING:
+    from anvilmq.admin import Admin
+
+
+async def fetch(admin: Admin, job_id: str) -> GetFlowResponse:
+    """Return the whole flow that a job belongs to."""
+    return await admin.get_flow(GetFlowRequest(job_id=job_id, from_root=True, max_children=1_000))
+
+
+def named(root: FlowTree, name: str) -> str:
+    """Return the job ID of a step."""
+    steps = _steps(root)
+    if (step := next((step for step in steps if step.name == name), None)) is None:
+        known = ", ".join(step.name for step in steps[:20])
+        raise exits.CommandExit(exits.NOT_FOUND, f"error: the flow has no step {name!r}; its steps include {known}")
+    return step.job.job_id
+
+
+def awaiting_signal(root: FlowTree) -> str:
+    """Return the name of the only step that is waiting for its signal."""
+    names = [step.name for step in _steps(root) if step.phase == "awaiting_signal"]
+    if not names:
+        message = f"error: no step is waiting for a signal; see `anvilmq flow steps {root.job.job_id}`"
+        raise exits.CommandExit(exits.CONFLICT, message)
+    if len(names) > 1:
+        raise exits.UsageError("STEP", f"is required, because several steps are waiting: {', '.join(names[:20])}")
+    return names[0]
+
+
+def describe_retry(name: str, state: int) -> str:
+    """Describe the outcome of retrying a step, which the broker may have skipped or failed again at once."""
+    if state in (types_pb2.JOB_STATE_FAILED, types_pb2.JOB_STATE_CANCELLED):
+        return f"{name} was reset, but its conditions or inputs still keep it from running; retry an earlier step"
+    return f"retried from {name}"
+
+
+def _steps(root: FlowTree) -> list[flow_steps.FlowStep]:
+    if not flow_steps.is_graph(root):
+        message = "error: the flow is a tree and has no steps; use `anvilmq job signal` or `anvilmq job retry`"
+        raise exits.CommandExit(exits.CONFLICT, message)
+    return flow_steps.in_running_order(root)

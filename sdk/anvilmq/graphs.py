@@ -1,0 +1,297 @@
+"""Builds flows whose steps depend on each other and pass their results along.
+
+    graph = Graph("thumbnails")
+    listing = graph.step("list", list_images, {"album": 7})
+    thumbs = graph.step("resize", resize, {"url": item}, for_each=listing.result, parallelism=5)
+    graph.step("publish", publish, {"thumbs": thumbs.result})
+    flow = await app.add_flow(graph)
+
+Attributes:
+    item: In the payload of a step with `for_each`, the current item.
+    run_id: In a template or a scheduled flow, the flow's ID.
+    run_time: In a template or a scheduled flow, the time of the run in ISO 8601 format.
+    run_date: In a template or a scheduled flow, the date of the run in the schedule's time zone.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, Literal, TypeAlias, TypedDict, Unpack
+
+import msgspec
+
+from anvilmq import _codec, durations, options
+from anvilmq._jobs import references
+from anvilmq._jobs.references import Condition as Condition  # noqa: PLC0414
+from anvilmq._jobs.references import Reference as Reference  # noqa: PLC0414
+from anvilmq._jobs.specs import JobRef, Spec
+from anvilmq._producer.entries import EncodedJob
+from anvilmq.durations import Duration
+from anvilmq.options import SpecOptions
+from anvilmq_proto.v1 import types_pb2
+
+RunIf = Literal["succeeded", "failed", "finished"]
+_RUN_IF: Final = {"succeeded": None, "failed": types_pb2.RUN_IF_FAILED, "finished": types_pb2.RUN_IF_FINISHED}
+
+item: Final = Reference("item")
+run_id: Final = Reference("run.id")
+run_time: Final = Reference("run.time")
+run_date: Final = Reference("run.date")
+
+
+def param(name: str) -> Reference:
+    """Refer to a parameter of a template. See `Anvil.store_template`.
+
+    Args:
+        name: The parameter's name.
+    """
+    if not name.isidentifier():
+        raise ValueError(f"a parameter name must consist of letters, digits and underscores, got {name!r}")
+    return Reference(f"params.{name}")
+
+
+class Step:
+    """A step of a `Graph`.
+
+    Attributes:
+        name: The step's name.
+    """
+
+    __slots__ = ("name",)
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def __repr__(self) -> str:
+        return f"<step {self.name}>"
+
+    @property
+    def result(self) -> Reference:
+        """The step's result. A step that uses it depends on this one, and is skipped unless this one completes."""
+        return Reference(f"steps.{self.name}.result")
+
+
+class StepConditions(TypedDict, total=False):
+    """Options that decide whether and when a step runs.
+
+    Attributes:
+        depends_on: The steps that must finish first, in addition to those whose results the step uses.
+        run_if: "succeeded" (the default) runs the step if no dependency failed, "failed" runs it if at least one did,
+            and "finished" runs it in both cases.
+        when: Skip the step unless this condition is met, such as `check.result["ok"].is_in(True)`.
+        optional: Keep a failure of this step from failing the flow and from skipping its dependents.
+    """
+
+    depends_on: Sequence[Step | str]
+    run_if: RunIf
+    when: Condition
+    optional: bool
+
+
+class StepOptions(StepConditions, SpecOptions, total=False):
+    """Options of a step that runs a job. They include those of `StepConditions` and `SpecOptions`.
+
+    Attributes:
+        for_each: Run the job once per item of this list or reference. The step's result is the list of their results.
+        parallelism: Maximum number of items to run at a time. By default, there is no limit.
+    """
+
+    for_each: Reference | Sequence[Any]
+    parallelism: int
+
+
+class Graph:
+    """A flow of steps. Pass it to `Anvil.add_flow`, `Anvil.schedule` or `Anvil.store_template`.
+
+    The flow's result is a dictionary with the result of each completed step that no completed step depends on.
+
+    Args:
+        name: The job name under which the flow is listed.
+        idempotency_key: Adding the same graph again with this key returns the existing flow.
+        labels: Labels for the flow's root job.
+    """
+
+    def __init__(
+        self, name: str = "flow", *, idempotency_key: str | None = None, labels: Mapping[str, str] | None = None
+    ) -> None:
+        self.name = name
+        self._root = types_pb2.JobSpec()
+        options.apply(self._root, {"idempotency_key": idempotency_key, "labels": labels})
+        self._steps: dict[str, types_pb2.Step] = {}
+        self._specs: dict[str, Spec[Any]] = {}
+
+    def __repr__(self) -> str:
+        return f"<graph {self.name}: {', '.join(self._steps)}>"
+
+    def step(
+        self, name: str, job: JobRef[Any, Any] | Spec[Any], args: Any = None, **options: Unpack[StepOptions]
+    ) -> Step:
+        """Add a step that runs a job.
+
+        Args:
+            name: A unique name of up to 63 letters, digits, underscores and hyphens.
+            job: The job's definition, or a spec that already has its payload and options.
+            args: The payload. References can appear anywhere in dictionaries, lists, dataclasses and structs. The
+                payload of a step with `for_each` defaults to the item.
+            **options: When the step runs, and the options of its job. See `StepOptions`.
+
+        Raises:
+            PayloadInvalid: The payload cannot be encoded.
+            TypeError: An option is unknown or has the wrong type.
+            ValueError: The name is already used, or an option has an invalid value.
+        """
+        remaining: dict[str, Any] = dict(options)
+        message = self._new_step(name, remaining)
+        if (for_each := remaining.pop("for_each", None)) is not None:
+            message.for_each_json = references.encode(for_each)[0].decode()
+            args = item if args is None and isinstance(job, JobRef) else args
+        message.parallelism = remaining.pop("parallelism", 0)
+        self._specs[name] = _to_spec(job, args, remaining)
+        self._steps[name] = message
+        return Step(name)
+
+    def signal(self, name: str, *, timeout: Duration | None = None, **options: Unpack[StepConditions]) -> Step:
+        """Add a step that completes when the flow receives the signal with this name, such as an approval.
+
+        Send the signal with `FlowHandle.signal` or `anvilmq flow approve`. Its value becomes the step's result.
+
+        Args:
+            name: The name of the step and of its signal.
+            timeout: The step fails if no signal arrives within this time of its start. By default, there is no limit.
+            **options: When the step starts. See `StepConditions`.
+        """
+        remaining: dict[str, Any] = dict(options)
+        message = self._new_step(name, remaining)
+        if remaining:
+            raise TypeError(f"unknown option {next(iter(remaining))!r} for a signal step")
+        message.signal.CopyFrom(
+            types_pb2.StepSignal(timeout_ms=0 if timeout is None else max(1, durations.parse_ms(timeout)))
+        )
+        self._steps[name] = message
+        return Step(name)
+
+    def _new_step(self, name: str, options: dict[str, Any]) -> types_pb2.Step:
+        """Build a step from the `StepConditions` in `options`, which are removed."""
+        if name in self._steps:
+            raise ValueError(f"the graph already has a step named {name!r}")
+        depends_on, run_if = options.pop("depends_on", ()), options.pop("run_if", "succeeded")
+        if isinstance(depends_on, str | Step):
+            raise TypeError("depends_on: must be a list of steps or step names")
+        if run_if not in _RUN_IF:
+            raise ValueError(f"run_if: must be one of {', '.join(_RUN_IF)}, got {run_if!r}")
+        message = types_pb2.Step(
+            name=name,
+            depends_on=[step.name if isinstance(step, Step) else step for step in depends_on],
+            run_if=_RUN_IF[run_if],
+            optional=options.pop("optional", False),
+        )
+        if (when := options.pop("when", None)) is not None:
+            if not isinstance(when, Condition):
+                raise TypeError("when: must be a condition, such as step.result['ok'].is_in(True)")
+            message.when.value_json = references.encode(when.value)[0].decode()
+            values = message.when.not_in_json if when.negated else message.when.in_json
+            values.extend(_codec.encode(option)[0].decode() for option in when.options)
+        return message
+
+    def _put(self, node: types_pb2.FlowNode, specs: Sequence[Spec[Any]]) -> None:
+        """Fill in the root of a request. `specs` are those in `_specs`, after middleware has added its headers."""
+        node.graph.name, node.graph.idempotency_key = self.name, self._root.idempotency_key
+        node.graph.labels.update(self._root.labels)
+        jobs = dict(zip(self._specs, specs, strict=True))
+        for name, message in self._steps.items():
+            step = node.graph.steps.add()
+            step.CopyFrom(message)
+            if name in jobs:
+                step.job.MergeFromString(jobs[name].job.spec)
+                step.job.data = jobs[name].job.data
+
+
+def _to_spec(job: JobRef[Any, Any] | Spec[Any], args: Any, options: dict[str, Any]) -> Spec[Any]:
+    """Return a spec whose payload is in the syntax of steps."""
+    if isinstance(job, Spec):
+        if args is not None or options:
+            raise TypeError("a spec already has its payload and job options. Pass the job's definition instead.")
+        spec = job
+    elif not isinstance(job, JobRef):
+        raise TypeError(f"a step needs a job definition or a spec, got {type(job).__name__}")
+    else:
+        data, has_references = (b"", False) if isinstance(args, bytes) else references.encode(args)
+        if has_references:
+            return job._spec_with_references(data, options)  # noqa: SLF001
+        spec = job.spec(args, **options)
+    if spec.children or spec.on_failure is not None:
+        raise TypeError("a step cannot have children or on_failure. Use depends_on and optional instead.")
+    if b"$(" not in spec.job.data or spec.wire.content_type not in ("", _codec.JSON):
+        return spec
+    return msgspec.structs.replace(spec, job=EncodedJob(spec.job.spec, references.escape(spec.job.data)))
+
+
+Shape: TypeAlias = "Step | list[Shape]"
+"""The steps whose results make up the result of a `Pipeline`, in the same nesting."""
+
+
+class Pipeline(msgspec.Struct, frozen=True):
+    """Jobs that run one after another or at the same time. Create one with `chain` or `parallel`."""
+
+    members: tuple[Member, ...]
+    is_parallel: bool
+    name: str = "flow"
+    idempotency_key: str | None = None
+
+    def _to_graph(self) -> tuple[Graph, Shape]:
+        graph = Graph(self.name, idempotency_key=self.idempotency_key)
+        return graph, _add_member(graph, self, None, [])[0]
+
+
+Member = JobRef[Any, Any] | Spec[Any] | Pipeline
+
+
+def chain(*members: Member, name: str = "chain", idempotency_key: str | None = None) -> Pipeline:
+    """Run jobs one after another, passing each result to the next job as its payload.
+
+    The flow's result is that of the last job. If a job fails, the following ones are skipped and the flow fails.
+
+    Args:
+        *members: Job definitions, which receive the previous result, and specs, which keep their own payload. A member
+            can also be another `chain` or `parallel`.
+        name: The job name under which the flow is listed.
+        idempotency_key: Adding the same chain again with this key returns the existing flow.
+    """
+    if not members:
+        raise ValueError("chain needs at least one job")
+    return Pipeline(members, False, name, idempotency_key)
+
+
+def parallel(*members: Member, name: str = "parallel", idempotency_key: str | None = None) -> Pipeline:
+    """Run jobs at the same time. The result is the list of their results, in order.
+
+    Args:
+        *members: The same as for `chain`. In a chain, each job definition receives the previous result.
+        name: The job name under which the flow is listed.
+        idempotency_key: Adding the same jobs again with this key returns the existing flow.
+    """
+    return Pipeline(members, True, name, idempotency_key)
+
+
+def _add_member(graph: Graph, member: Member, previous: Shape | None, after: list[Step]) -> tuple[Shape, list[Step]]:
+    """Add a member's steps after the given ones. Return the shape of its result, and the steps that finish it."""
+    if isinstance(member, Pipeline) and member.is_parallel:
+        added = [_add_member(graph, branch, previous, after) for branch in member.members]
+        return [shape for shape, _ in added], [step for _, last in added for step in last] or after
+    if isinstance(member, Pipeline):
+        for link in member.members:
+            previous, after = _add_member(graph, link, previous, after)
+        assert previous is not None
+        return previous, after
+    if not isinstance(member, JobRef | Spec):
+        raise TypeError(f"chain and parallel need job definitions or specs, got {type(member).__name__}")
+    job_name = member.ref.name if isinstance(member, Spec) else member.name
+    name = f"{len(graph._steps) + 1}-{re.sub(r'[^A-Za-z0-9_-]', '_', job_name)[:50]}"  # noqa: SLF001
+    args = None if previous is None or isinstance(member, Spec) else _results(previous)
+    step = graph.step(name, member, args, depends_on=after)
+    return step, [step]
+
+
+def _results(shape: Shape) -> Any:
+    return shape.result if isinstance(shape, Step) else [_results(part) for part in shape]

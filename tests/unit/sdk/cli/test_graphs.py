@@ -1,0 +1,137 @@
+"""Checking, running, drawing, approving and retrying graphs."""
+
+import subprocess
+import sys
+
+import pytest
+
+SPEC = """
+name: sales
+params:
+- {name: region, default: eu}
+steps:
+- name: publish
+  dependsOn: [convert, approve]
+  job: {queue: etl, name: publish}
+- name: list
+  job: {queue: etl, name: list, data: {day: $(run.date), region: $(params.region)}}
+- name: convert
+  forEach: $(steps.list.result.files)
+  parallelism: 1
+  job: {queue: etl, name: convert, data: {path: $(item)}, maxAttempts: 1}
+- name: approve
+  when: {value: $(steps.convert.result.0), in: [true]}
+  signal: {timeoutSeconds: 60}
+- name: alert
+  dependsOn: [publish]
+  runIf: Failed
+  job: {queue: mail, name: alert}
+"""
+
+
+@pytest.fixture
+def flow_id(shell, broker):
+    assert shell.run("flow template apply -", stdin=SPEC).code == 0
+    flow_id = shell.run("flow run sales").out.strip()
+    lease = broker.claim("etl")
+    broker.advance(8)
+    broker.complete(lease, b'{"files": ["a"]}')
+    return flow_id
+
+
+def test_steps_are_drawn_in_running_order_and_can_be_approved(shell, broker, flow_id):
+    assert shell.run("flow approve", flow_id).code == 4
+    lease = broker.claim("etl")
+    broker.advance(4)
+    broker.complete(lease, b"true")
+    broker.advance(4)
+    drawn = shell.run("flow steps", flow_id)
+    assert drawn.lines == [
+        f"sales running 16s {flow_id}",
+        "STEP STATE TIME TIMELINE DETAILS",
+        "list completed 8s █████████·······",
+        "convert ← list completed 4s ········█████··· 1/1 items",
+        f"approve ← convert awaiting_signal 4s ············████ times out in 56s, run `anvilmq flow approve {flow_id} approve`",
+        "publish ← convert, approve pending ················ waiting for approve",
+        "alert ← publish pending ················ waiting for publish",
+    ]
+    assert shell.run("flow tree", flow_id).out == drawn.out
+    assert "waiting for publish, approve, alert" in shell.run("job why", flow_id).out
+    assert "send one of these to the flow: approve" in shell.run("flow approve", flow_id, "publish").err
+    assert shell.run("flow approve", flow_id).out == "approve approved\n"
+    broker.complete(broker.claim("etl"))
+    watched = shell.run("flow watch", flow_id)
+    assert (watched.code, watched.lines[-1]) == (
+        0,
+        "alert ← publish skipped ················ because no dependency failed",
+    )
+
+
+def test_a_failed_item_is_shown_and_the_flow_can_be_retried_from_a_step(shell, broker, flow_id):
+    broker.fail(broker.claim("etl"), "bad \x1b[2Jfile")
+    drawn = shell.run("flow steps", flow_id, tty=True).out
+    assert "[0]" in drawn
+    assert "\x1b[2J" not in drawn
+    assert "still keep it from running" in shell.run("flow retry --from publish", flow_id).out
+    assert shell.run("flow retry --from lst", flow_id).code == 3
+    assert shell.run("flow retry --from list", flow_id).out == "retried from list\n"
+    assert broker.job(broker.claim("etl")["job_id"]).name == "list"
+
+
+def test_a_tree_can_be_drawn_in_running_order(shell):
+    nodes = "nodes: [{name: r, job: {queue: q, name: album}}, {name: cover, parent: r, job: {queue: q, name: n}}]"
+    flow_id = shell.run("flow add -", stdin=nodes).out.strip()
+    assert shell.run("flow steps", flow_id).lines[2:4] == [
+        "cover queued ················",
+        "album ← cover pending ················ waiting for cover",
+    ]
+
+
+def test_a_template_can_be_linted_rendered_and_applied_from_its_own_output(shell):
+    assert shell.run("flow template lint -", stdin=SPEC).lines == ["stdin: sales: ok"]
+    rendered = shell.run("flow template render - --at 2030-01-31T09:30:00Z", stdin=SPEC).lines
+    assert 'list: {"day":"2030-01-31","region":"eu"}' in rendered
+    assert 'convert: {"path":"$(item)"}' in rendered
+    shell.run("flow template apply -", stdin=SPEC)
+    assert "run if failed" in shell.run("flow template get sales").out
+    assert "unchanged" in shell.run("flow template apply -", stdin=shell.run("flow template get sales -o yaml").out).out
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        (
+            "- name: list\n",
+            "- name: list\n  dependsOn: [alert]\n",
+            "cycle (publish -> convert -> list -> alert -> publish)",
+        ),
+        ("[convert, approve]", "[convert, aprove]", "steps[0].dependsOn: in step 'publish', there is no step named"),
+        ("$(steps.list.result.files)", "$(steps.lists.result)", "steps[2].forEach: in step 'convert'"),
+        ("$(run.date)", "$(item)", "steps[1].job.data: in step 'list'"),
+        ("in: [true]", "notIn: [[]]", "steps[3].when.notIn: in step 'approve'"),
+        ("name: alert\n", "name: a.b\n", "steps[4].name: in step 'a.b'"),
+        ("name: alert}", "name: alert, headers: {A: c}}", "steps[4].job.headers"),
+        ("runIf: Failed", "runIf: Always", "steps[4].runIf: must be one of"),
+        ("params:", "nodes: [{name: a, job: {queue: q, name: n}}]\nparams:", "steps: cannot be combined with nodes"),
+    ],
+)
+@pytest.mark.parametrize("command", ["lint", "apply"])
+def test_errors_name_the_field_as_the_file_spells_it(shell, command, old, new, message):
+    result = shell.run(f"flow template {command} -", stdin=SPEC.replace(old, new))
+    assert result.code != 0
+    assert message in result.err
+
+
+def test_flow_add_takes_steps_and_an_idempotency_key(shell):
+    steps = "steps: [{name: a, job: {queue: q, name: n}}]"
+    first, second = (shell.run("flow add - --idempotency-key k", stdin=steps) for _ in range(2))
+    assert first.out == second.out != ""
+    assert (
+        "steps[0].dependsOn: in step 'a'"
+        in shell.run("flow add -", stdin=steps.replace("a,", "a, dependsOn: [b],")).err
+    )
+
+
+def test_lint_does_not_need_the_dependencies_of_the_broker():
+    code = "import sys, anvilmq.cli.input.template_rules; sys.exit('structlog' in sys.modules or 'croniter' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
