@@ -55,10 +55,13 @@ from anvilmq_broker.store.handlers.running import claims, handler_limits, report
 from anvilmq_broker.store.handlers.schedulers import definitions, queue_removal, ticks
 from anvilmq_broker.store.protocol import Applied, Slot, TakeSlot
 from anvilmq_broker.store.ready_queue import NEVER
+from anvilmq_broker.store.rows import bookkeeping
+from anvilmq_broker.store.rows.bookkeeping import Entry, Unfolded
 from anvilmq_broker.store.transaction import SlotPool, Transaction
 
 Handler = Callable[[Transaction, list[Any]], list[Applied]]
 """Executes consecutive commands of one type and returns one result per command."""
+_encode = msgspec.msgpack.Encoder().encode
 
 
 def _each(handle: Callable[[Transaction, Any], Applied]) -> Handler:
@@ -156,24 +159,28 @@ class SqlBatch(Transaction):
         return None if ready_at == NEVER else 0 if ready_at <= self.now_ms else ready_at
 
     def commit(self) -> None:
+        staged, unfolded = self.staged, self.cache.unfolded
+        first_event = staged.next_event
+        staged.next_event += self.log.count
+        counts = {key: self.jobs_in(key) for key, change in staged.counts.items() if change}
+        entry = Entry(self.now_ms, staged.next_number, staged.next_front, staged.next_event, counts, staged.responses)
+        folds = staged.must_fold or not self.log.count or unfolded.is_full
         if self.log.count:
-            self.db.run(
-                "insert_events",
-                self.staged.next_event,
-                self.now_ms,
-                self.log.count,
-                msgspec.msgpack.encode(self.log.runs),
-            )
-            self.staged.next_event += self.log.count
-        if changed := [key for key, change in self.staged.counts.items() if change]:
-            self.db.run_pairs("set_counts", {key: self.jobs_in(key) for key in changed})
-        if self.staged.group_counts:
-            self.db.run_pairs("set_group_counts", self.staged.group_counts)
-        if self.staged.next_front != self.cache.next_front or self._deleted:
-            # Startup normally derives the counters from the job rows. It cannot do so after jobs were deleted or moved
-            # to the front of a queue, so save the counters now.
-            self.db.run("set_counters", self.staged.next_number, self.staged.next_front)
-        self.db.commit(self.staged.bytes)
+            encoded = None if folds else bookkeeping.encode(entry)
+            self.db.run("insert_events", first_event, self.now_ms, self.log.count, _encode(self.log.runs), encoded)
+        if folds:
+            earlier = {name: response for name, response in unfolded.producers.items() if name not in staged.producers}
+            merged = Entry(counts=dict(unfolded.counts), producers=earlier)
+            merged.update(entry)
+            bookkeeping.fold(self.db, merged)
+        if staged.group_counts:
+            self.db.run_pairs("set_group_counts", staged.group_counts)
+        self.db.commit(staged.bytes)
+        if folds:
+            self.cache.unfolded = Unfolded(first_event=staged.next_event)
+        else:
+            unfolded.update(entry)
+            unfolded.commits += 1
         self.cache.apply(self.staged, self.now_ms)
         self.cache.suspects -= self.finished_suspects
         self.cache.suspects |= self.started_suspects

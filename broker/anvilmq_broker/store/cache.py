@@ -15,6 +15,7 @@ from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.store.pending_steps import PendingSteps
+from anvilmq_broker.store.rows.bookkeeping import Response, Unfolded
 from anvilmq_broker.store.schema import counter_of, queue_of
 
 MAX_CACHED_PRODUCERS: Final = 4_096
@@ -77,6 +78,8 @@ class Staged(msgspec.Struct):
         graph_nodes: Nodes of graphs that may be able to proceed.
         graph_work: Units of work spent on graphs so far.
         producers: Latest response per producer. None evicts the producer from the cache.
+        responses: The producer responses that this transaction must store.
+        must_fold: Whether this transaction has changed rows that the unfolded bookkeeping depends on.
         retained: Next retention deadline per (queue, state) key. None removes the timer.
         bytes: Estimate of how much the commit adds to the write-ahead log.
     """
@@ -104,6 +107,8 @@ class Staged(msgspec.Struct):
     graph_nodes: set[int] = set()
     graph_work: int = 0
     producers: dict[str, LastResponse | None] = {}
+    responses: dict[str, Response] = {}
+    must_fold: bool = False
     retained: dict[int, int | None] = {}
     bytes: int = 0
 
@@ -131,6 +136,7 @@ class Staged(msgspec.Struct):
             finished_steps=list(self.finished_steps),
             graph_nodes=set(self.graph_nodes),
             producers=dict(self.producers),
+            responses=dict(self.responses),
             retained=dict(self.retained),
         )
 
@@ -167,6 +173,7 @@ class Cache:
         self.suspects: set[int] = set()
         """A superset of the active jobs that are suspected of crashing workers (rule 1.14)."""
         self.producers: dict[str, LastResponse] = {}
+        self.unfolded = Unfolded(first_event=next_event)
         self.retained: Timers[int] = Timers()
 
     def stage(self) -> Staged:

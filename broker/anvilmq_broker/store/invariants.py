@@ -11,12 +11,19 @@ from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db import statements
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.ready_queue import UNKNOWN, find_next_ready_at
+from anvilmq_broker.store.rows import bookkeeping
 
 
 def violations(db: Database, *, structural_only: bool) -> list[str]:
     """Return the name of each violated invariant with the number of offending rows."""
     prefixes = ("structural_",) if structural_only else ("structural_", "derived_")
-    counted = {name: db.scalar(name) for name in statements.load() if name.startswith(prefixes)}
+    unfolded = None if structural_only else bookkeeping.load(db)
+    counts = {0: 0} | (unfolded.counts if unfolded else {})
+    counted = {
+        name: db.run_pairs(name, counts)[0][0] if statement.shape else db.scalar(name)
+        for name, statement in statements.load().items()
+        if name.startswith(prefixes)
+    }
     return [f"{name}: {count}" for name, count in counted.items() if count]
 
 

@@ -8,7 +8,7 @@ from anvilmq_broker.store import invariants, protocol, retention_timers, schema
 from anvilmq_broker.store.cache import Cache, Queue, Running
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.ready_queue import NEVER, find_next_ready_at
-from anvilmq_broker.store.rows import queue_rows, transfer_marker
+from anvilmq_broker.store.rows import bookkeeping, queue_rows, transfer_marker
 from anvilmq_broker.store.schema import counter_of
 
 
@@ -17,6 +17,9 @@ def recover(db: Database, *, check: bool = True) -> tuple[Cache, protocol.Openin
     transfer_marker.require_active(db)
     db.begin()
     (engine_row,) = db.run("take_epoch")
+    if (entry := bookkeeping.load(db)) is not None:
+        bookkeeping.fold(db, entry)
+        engine_row = (*engine_row[:2], entry.now_ms, entry.next_number, entry.next_front, entry.next_event)
     db.commit()
     if check and (violations := invariants.violations(db, structural_only=True)):
         raise StartupError(
@@ -40,7 +43,7 @@ def recover(db: Database, *, check: bool = True) -> tuple[Cache, protocol.Openin
 
 def _load_cache(db: Database, engine_row: Row) -> Cache:
     cache = Cache(*engine_row)
-    # The counters are saved when a batch begins, so they do not include the numbers that the last batch used.
+    # Earlier releases saved the counters when a batch began, so they may not include the numbers that it used.
     cache.next_number = max(cache.next_number, db.scalar("highest_job_id") + 1)
     cache.next_event = max(cache.next_event, db.scalar("highest_event") or 1)
     for queue_id, name, controls in queue_rows.load_all(db):

@@ -29,6 +29,7 @@ def next_due(cache: Cache, db: Database, max_events: int) -> int | None:
     if first_event is not None and first_event < cache.next_event - max_events:
         return 0
     deadlines = [at + kept for at, kept in zip(oldest, _KEPT_MS, strict=True) if at is not None]
+    deadlines += [one.used_at_ms + retention.PRODUCER_IDLE_MS + 1 for one in cache.unfolded.producers.values()]
     if (at_ms := cache.retained.next_ms()) is not None:
         deadlines.append(int(at_ms))
     return min(deadlines, default=None)

@@ -50,28 +50,19 @@ class Transaction:
         self.take_slot: TakeSlot = self._slots.take
         self._backlogged: set[int] = set()
         """IDs of the queues whose next ready time is UNKNOWN, but which this transaction treats as having a due job."""
-        self._deleted = False
         self._pristine = True
         # The context must not refer back to the transaction, so that reference counting alone can free it.
         self.context = Context(now_ms, rng.spread, self.staged.take_front)
 
     def begin(self) -> None:
-        """Start the database transaction. Raise Fenced if another broker has taken over, or after a restore."""
+        """Start the database transaction.
+
+        If another broker has taken over, or after a restore, this or a later call before the commit raises Fenced.
+        """
         cache = self.cache
         self.db.begin()
-        try:
-            self.db.run(
-                "begin_batch",
-                self.now_ms,
-                cache.next_number,
-                cache.next_front,
-                cache.next_event,
-                cache.epoch,
-                cache.seq,
-            )
-            self.db.flush()
-        except Constraint as error:
-            raise Fenced("another broker has taken over this database, or it was restored") from error
+        if self.db.run("begin_batch", cache.epoch, cache.seq):
+            raise Fenced("another broker has taken over this database")
         if self.now_ms < cache.now_ms:
             self._rewind_ready_times(cache.now_ms)
 
@@ -183,7 +174,6 @@ class Transaction:
     def skip_numbers(self, count: int) -> range:
         """Reserve job numbers that no job will have."""
         self.staged.next_number += count
-        self.mark_deleted()
         return range(self.staged.next_number - count, self.staged.next_number)
 
     def rules(self, key: int) -> retention.QueueRules:
@@ -208,10 +198,6 @@ class Transaction:
         """Return the producer's latest response, if it is cached."""
         staged = self.staged.producers
         return staged[name] if name in staged else self.cache.producers.get(name)
-
-    def mark_deleted(self) -> None:
-        """Save the counters at commit, so that the numbers of deleted jobs are never reused."""
-        self._deleted = True
 
     def load_many(self, numbers: Sequence[int]) -> list[Job]:
         """Load jobs in the given order, skipping those that do not exist."""

@@ -20,7 +20,7 @@ from tests.unit.store.conftest import OpenStore
 CHECKS: Final = {
     "engine_single_row": "INSERT INTO engine SELECT 2, 1, 1, 1, 1, 1, 1",
     "queues_limits": "UPDATE queues SET group_concurrency = 0",
-    "counts_not_negative": "UPDATE counts SET jobs = -1",
+    "counts_not_negative": "INSERT INTO counts VALUES (99, -1)",
     "jobs_state_known": "UPDATE jobs SET state = 0, token = NULL WHERE id = 1",
     "jobs_active_has_token": "UPDATE jobs SET token = NULL WHERE state = 3",
     "jobs_terminal_has_end": "UPDATE jobs SET finished_at = NULL WHERE state = 5",
@@ -76,10 +76,7 @@ INVARIANT_VIOLATIONS: Final = {
     "derived_group_head_misplaced": """
         UPDATE jobs SET group_id = 'g', order_key = 1, ready_at = NULL, ready_seq = NULL WHERE state = 1;
         INSERT INTO groups (queue_id, group_id, members) SELECT 1, 'g', count(*) FROM jobs WHERE state = 1""",
-    "derived_counts_differ": "UPDATE counts SET jobs = jobs + 1 WHERE id = 16 + 1",
-    "derived_counts_too_many": "INSERT INTO counts VALUES (99 * 16 + 1, 5)",
-    "derived_own_retention_count": "UPDATE jobs SET prune_at = 1 WHERE state = 5",
-    "derived_pinned_count": "UPDATE jobs SET pinned = 1 WHERE state = 5",
+    "derived_counts_differ": "INSERT INTO counts VALUES (99 * 16 + 1, 5)",
     "derived_pending_differs": "UPDATE jobs SET pending = 1 WHERE state = 3",
     "derived_pinned_without_parent": "UPDATE jobs SET pinned = 1 WHERE state = 1",
     "derived_held_by_ended_child": """INSERT INTO edges (parent_id, child_id, key, policy)
@@ -155,6 +152,19 @@ def tamper(connection: Connection, text: str) -> None:
 def test_invariant_detects_its_violation(full: SqlStore, connection: Connection, name: str) -> None:
     tamper(connection, INVARIANT_VIOLATIONS[name])
     assert name in {result.partition(":")[0] for result in full.violations()}
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "UPDATE jobs SET state = 7 WHERE state = 5",
+        "UPDATE jobs SET prune_at = 1 WHERE state = 5",
+        "UPDATE jobs SET pinned = 1 WHERE state = 5",
+    ],
+)
+def test_every_kind_of_count_is_checked(full, connection, damage):
+    tamper(connection, damage)
+    assert "derived_counts_differ" in {result.partition(":")[0] for result in full.violations()}
 
 
 def test_every_invariant_has_a_test_case() -> None:

@@ -248,7 +248,7 @@ def test_a_batch_that_cannot_begin_leaves_no_transaction(store: StoreDriver) -> 
     execute = connection.execute
 
     def failing(sql: str, args: Any = ()) -> Any:
-        if sql.startswith("UPDATE engine"):
+        if "FROM engine" in sql:
             raise errors.StorageFull("database or disk is full")
         return execute(sql, args)
 

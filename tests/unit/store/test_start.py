@@ -306,7 +306,7 @@ def test_wrong_stored_count_does_not_block_commits(store: StoreDriver, data_dir:
     store.add(new_job(), new_job())
     store.store.stop()
     with opened(data_dir) as file:
-        file.execute("UPDATE counts SET jobs = 0")
+        file.execute("UPDATE events SET bookkeeping = NULL")
     store.reopen()
     assert store.settle_one(complete(store.start())) is State.COMPLETED
     assert store.store.counts() == {("mail", State.COMPLETED): 1}

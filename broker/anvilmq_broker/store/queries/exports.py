@@ -16,6 +16,7 @@ from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import event_queries, records
 from anvilmq_broker.store.rows import job_rows, queue_rows, scheduler_rows, template_rows
+from anvilmq_broker.store.rows.bookkeeping import Response
 
 _ALL_LINES = 1_000_000
 _unpack_response = msgspec.msgpack.Decoder(AddedJobs).decode
@@ -37,6 +38,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
             )
         for line, at_ms, level, attempt, text in db.run("list_log_lines", number, 0, _ALL_LINES):
             logs.append(export_rows.log_row(number, line, LogLine(at_ms, level, text, attempt)))
+    responses = {producer_id: Response(*rest) for producer_id, *rest in db.run("export_producers")}
     return {
         "jobs": jobs,
         "attempts": attempts,
@@ -45,8 +47,8 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         "receipts": sorted(_receipt(cache, *row) for row in db.run("export_receipts")),
         "dedup": db.run("export_reservations"),
         "producers": [
-            (producer_id, seq, _unpack_response(response), used_at)
-            for producer_id, seq, response, used_at in db.run("export_producers")
+            (producer_id, response.seq, _unpack_response(response.answer), response.used_at_ms)
+            for producer_id, response in sorted((responses | cache.unfolded.producers).items())
         ],
         "events": [
             row

@@ -5,7 +5,6 @@ SELECT producer_id, seq, answer FROM producers WHERE producer_id IN (SELECT :pro
 
 -- name: put_producers
 -- Store each producer's latest response, so that a retried request can be replayed.
--- params: used_at int
--- rows: producer_id text, seq int, answer blob
+-- rows: producer_id text, seq int, answer blob, used_at int
 INSERT INTO producers (producer_id, seq, answer, used_at) SELECT :producer_id, :seq, :answer, :used_at FROM rows WHERE true
 ON CONFLICT (producer_id) DO UPDATE SET seq = excluded.seq, answer = excluded.answer, used_at = excluded.used_at;

@@ -1,20 +1,22 @@
 -- name: begin_batch
--- Check the epoch and save the clock and counters. If another broker has taken over, or the database was restored to
--- an earlier batch, the epoch becomes NULL and violates its constraint.
--- params: now_ms int, next_number int, next_front int, next_event int, epoch int, seq int
-UPDATE engine SET
-    epoch = CASE WHEN epoch = :epoch AND seq = :seq THEN epoch END, seq = seq + 1, now_ms = :now_ms,
-    next_number = :next_number, next_front = :next_front, next_event = :next_event
-WHERE id = 1;
+-- Return a row if another broker has taken over. Only PostgreSQL counts batches in `seq`.
+-- params: epoch int, seq int
+SELECT 1 FROM engine WHERE id = 1 AND (epoch <> :epoch OR seq > :seq);
 
 -- name: take_epoch
 -- Increment the epoch, a counter that every transaction checks, so that the previous broker can no longer write.
 UPDATE engine SET epoch = epoch + 1 WHERE id = 1 RETURNING epoch, seq, now_ms, next_number, next_front, next_event;
 
 -- name: set_counters
--- Save the counters after a batch that deleted jobs or moved jobs to the front.
--- params: next_number int, next_front int
-UPDATE engine SET next_number = :next_number, next_front = :next_front WHERE id = 1 RETURNING id;
+-- Save the clock and counters, which also marks the bookkeeping of every earlier commit as folded.
+-- params: now_ms int, next_number int, next_front int, next_event int
+UPDATE engine SET now_ms = :now_ms, next_number = :next_number, next_front = :next_front, next_event = :next_event
+WHERE id = 1;
+
+-- name: unfolded_bookkeeping
+-- Get the bookkeeping of the commits since the last fold, oldest first.
+SELECT bookkeeping FROM events
+WHERE first >= (SELECT next_event FROM engine WHERE id = 1) AND bookkeeping IS NOT NULL ORDER BY first;
 
 -- name: highest_job_id
 -- Get the highest job ID in use.
@@ -26,8 +28,8 @@ SELECT first + transitions FROM events WHERE first = (SELECT max(first) FROM eve
 
 -- name: insert_events
 -- Store the events of one commit as a single row.
--- params: first int, at_ms int, transitions small, body blob
-INSERT INTO events (first, at_ms, transitions, body) VALUES (:first, :at_ms, :transitions, :body);
+-- params: first int, at_ms int, transitions small, body blob, bookkeeping blob
+INSERT INTO events (first, at_ms, transitions, body, bookkeeping) VALUES (:first, :at_ms, :transitions, :body, :bookkeeping);
 
 -- name: set_counts
 -- Store job counts by queue and state. These are totals, not deltas, because CHECK runs before ON CONFLICT and would

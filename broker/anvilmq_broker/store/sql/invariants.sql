@@ -27,20 +27,19 @@ WHERE NOT EXISTS (SELECT 1 FROM scheduler_specs WHERE scheduler_specs.scheduler_
 SELECT count(*) FROM jobs WHERE NOT EXISTS (SELECT 1 FROM job_bodies WHERE job_bodies.job_id = jobs.id);
 
 -- name: derived_counts_differ
--- Count the stored job counts that disagree with the rows.
+-- Count the job counts that disagree with the jobs. The unfolded counts in `rows` replace those in the table. The last two
+-- parts are schema.own_counter and schema.pinned_counter.
+-- pairs: id int, jobs int
 SELECT count(*) FROM (
-    SELECT queue_id * 16 + state AS id, count(*) AS jobs FROM jobs GROUP BY queue_id, state
-    EXCEPT
-    SELECT id, jobs FROM counts
-);
-
--- name: derived_counts_too_many
--- Compare the sum of the stored counts with the number of jobs.
-SELECT coalesce(sum(jobs), 0) - (SELECT count(*) FROM jobs) FROM counts WHERE id % 16 <= CANCELLED;
-
--- name: derived_own_retention_count
--- Check the stored counts of jobs that have their own retention (schema.own_counter).
-SELECT coalesce(sum(jobs), 0) - (SELECT count(*) FROM jobs WHERE prune_at IS NOT NULL AND pinned = 0) FROM counts WHERE id % 16 >= 13;
+    SELECT id FROM (
+        SELECT id, coalesce(max(unfolded), max(folded)) AS jobs FROM (
+            SELECT :id AS id, :jobs AS unfolded, 0 AS folded FROM rows UNION ALL SELECT id, NULL, jobs FROM counts
+        ) AS stored GROUP BY id
+        UNION ALL SELECT queue_id * 16 + state, -count(*) FROM jobs GROUP BY queue_id, state
+        UNION ALL SELECT queue_id * 16 + state + 8, -count(*) FROM jobs WHERE prune_at IS NOT NULL AND pinned = 0 GROUP BY queue_id, state
+        UNION ALL SELECT queue_id * 16 + state + 3, -count(*) FROM jobs WHERE pinned = 1 GROUP BY queue_id, state
+    ) AS parts GROUP BY id HAVING sum(jobs) <> 0
+) AS wrong;
 
 -- name: derived_waiting_not_queued
 -- Count waiting jobs that are missing from the ready queue.
@@ -53,10 +52,6 @@ WHERE expires_at IS NOT NULL AND EXISTS (
     SELECT 1 FROM jobs AS j CROSS JOIN job_bodies AS b ON b.job_id = j.id
     WHERE j.id = receipts.job_id AND j.state < COMPLETED AND j.name = receipts.name AND b.idempotency_key = receipts.key
 );
-
--- name: derived_pinned_count
--- Check the stored counts of jobs that are kept past their retention for a parent (schema.pinned_counter).
-SELECT coalesce(sum(jobs), 0) - (SELECT count(*) FROM jobs WHERE pinned = 1) FROM counts WHERE id % 16 BETWEEN 8 AND 10;
 
 -- name: derived_pending_differs
 -- Count parents whose pending count disagrees with their edges and their graph's hold.

@@ -12,7 +12,7 @@ from psycopg.errors import Diagnostic
 from psycopg.pq import DiagnosticField
 from psycopg.pq.abc import PGresult
 
-from anvilmq_broker.domain.errors import Busy, Constraint, Corrupt, StorageFull, StorageIO, StoreError
+from anvilmq_broker.domain.errors import Busy, Constraint, Corrupt, Fenced, StorageFull, StorageIO, StoreError
 
 CONNECTION_LOST: Final = "lost the connection to PostgreSQL"
 _ERRORS: Final = {
@@ -75,6 +75,8 @@ def translate(result: PGresult) -> StoreError:
             return StorageIO(CONNECTION_LOST)
         case "25006":  # read_only_sql_transaction
             return ReadOnly(READ_ONLY)
+        case "23502" if table == "engine":  # See the statement begin_batch.
+            return Fenced("another broker has taken over this database, or it was restored")
         case "23502":  # not_null_violation
             return Constraint(f"{table}.{field(DiagnosticField.COLUMN_NAME)}", message)
         case "23503":  # foreign_key_violation

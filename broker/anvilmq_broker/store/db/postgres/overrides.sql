@@ -28,3 +28,9 @@ WITH counter AS (
 INSERT INTO schedulers (id, uid, name, anchor_ms, created_ms, updated_ms)
 SELECT last_scheduler_id, :uid, :name, :now_ms, :now_ms, :now_ms FROM counter
 RETURNING id;
+
+-- name: begin_batch
+-- Also counts batches, which detects a database that was restored under the broker. The write locks the row, so a
+-- takeover waits for the batch. It reports by violating the epoch's constraint, which needs no round trip of its own.
+-- params: epoch int, seq int
+UPDATE engine SET epoch = CASE WHEN epoch = :epoch AND seq = :seq THEN epoch END, seq = seq + 1 WHERE id = 1;

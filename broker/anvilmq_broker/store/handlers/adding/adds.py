@@ -20,6 +20,8 @@ from anvilmq_broker.store.handlers.adding import custom_ids, new_groups
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter, ReceiptKey, new_receipt, receipt_key
 from anvilmq_broker.store.handlers.adding.new_groups import NewGroups
 from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.rows import bookkeeping
+from anvilmq_broker.store.rows.bookkeeping import Response
 from anvilmq_broker.store.transaction import Transaction
 
 BY_CUSTOM_ID: Final = 3
@@ -88,14 +90,19 @@ class AddJobsWriter(JobWriter):
                 events.Kind.DUPLICATE, new.queue, new.name, entry.state, 0, entry.ref.number, entry.ref.created_ms, 0,
                 matched_by=entry.matched_by,
             )  # fmt: skip
-        if self._new_responses:
-            stored = [(name, seq, _pack_response(response)) for name, (seq, response) in self._new_responses.items()]
-            self._tx.db.run_rows("put_producers", stored, self._tx.now_ms)
-            self._tx.staged.producers |= {
-                # Responses that list duplicates or rejections can be large, so they are not cached.
-                name: None if response.earlier or response.rejected or response.replaced else (seq, response)
-                for name, (seq, response) in self._new_responses.items()
-            }
+        for name, (seq, response) in self._new_responses.items():
+            self._store_response(name, seq, response)
+
+    def _store_response(self, producer: str, seq: int, response: AddedJobs) -> None:
+        staged, stored = self._tx.staged, Response(seq, _pack_response(response), self._tx.now_ms)
+        if response.earlier or response.rejected or response.replaced:
+            # Such a response can be large, so it is not cached, and a retry must find it in its table.
+            bookkeeping.put_producers(self._tx.db, {producer: stored})
+            staged.responses.pop(producer, None)
+            staged.producers[producer] = None
+            staged.must_fold |= producer in self._tx.cache.unfolded.producers
+        else:
+            staged.producers[producer], staged.responses[producer] = (seq, response), stored
 
     def _replayed_response(self, command: AddJobs) -> AddedJobs | Rejection | None:
         producer = command.producer_id

@@ -61,7 +61,6 @@ def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
     removed_jobs.remember(tx, [job.number for job in jobs if job.custom_id or job.policy.keep_completed is not None])
     for row in tx.db.run_each("remove_jobs", [job.number for job in jobs]):
         pins.uncount(tx, *row)
-    tx.mark_deleted()
     return effects
 
 

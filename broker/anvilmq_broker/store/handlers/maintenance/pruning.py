@@ -21,6 +21,7 @@ from anvilmq_broker.store import retention_timers
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import pins, removed_jobs
 from anvilmq_broker.store.protocol import Applied, Effect, OverCount
+from anvilmq_broker.store.rows import bookkeeping
 from anvilmq_broker.store.schema import counter_of, queue_of
 from anvilmq_broker.store.transaction import Transaction
 
@@ -76,7 +77,6 @@ def _prune_one(tx: Transaction, limit: int) -> Pruned:
         ("expired_groups", "delete_groups", (now,)),
         ("expired_receipts", "delete_receipts", (now,)),
         ("expired_reservations", "delete_reservations", (now,)),
-        ("idle_producers", "delete_producers", (now - retention.PRODUCER_IDLE_MS,)),
         ("excess_events", "delete_events", (first_kept,)),
         ("old_events", "delete_events", (now - retention.EVENTS_MAX_AGE_MS, first_kept)),
         ("old_removed_jobs", "delete_removed_jobs", (tx.staged.next_event,)),
@@ -89,9 +89,29 @@ def _prune_one(tx: Transaction, limit: int) -> Pruned:
         if old := rows[:limit]:
             tx.db.run_rows(delete, old)
             removed += len(old)
-            if delete == "delete_producers":
-                tx.staged.producers |= dict.fromkeys(producer_id for (producer_id,) in old)
-    return Pruned(jobs, removed, more)
+            if delete == "delete_events":
+                tx.staged.must_fold |= max(old)[0] >= tx.cache.unfolded.first_event
+    idle = _forget_idle_producers(tx, limit)
+    return Pruned(jobs, removed + idle, more or idle == limit)
+
+
+def _forget_idle_producers(tx: Transaction, limit: int) -> int:
+    """Delete the responses of producers that can no longer retry, and return their number."""
+    staged, used_before = tx.staged, tx.now_ms - retention.PRODUCER_IDLE_MS
+    unfolded = {
+        name: response for name, response in tx.cache.unfolded.producers.items() if name not in staged.producers
+    }
+    if not (
+        any(one.used_at_ms < used_before for one in unfolded.values()) or tx.db.run("idle_producers", used_before, 1)
+    ):
+        return 0
+    # The table does not show the latest requests until they have been folded.
+    bookkeeping.put_producers(tx.db, unfolded | staged.responses)
+    staged.must_fold = True
+    if idle := tx.db.run("idle_producers", used_before, limit):
+        tx.db.run_rows("delete_producers", idle)
+        staged.producers |= dict.fromkeys(producer_id for (producer_id,) in idle)
+    return len(idle)
 
 
 def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
@@ -112,7 +132,6 @@ def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
     unpinned = pins.unpin_children(tx, deleted)
     removed_jobs.remember(tx, remembered)
     tx.db.run_each("delete_jobs", deleted, expect=len(deleted))
-    tx.mark_deleted()
     return len(deleted), unpinned
 
 

@@ -72,6 +72,4 @@ def promote_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
 def _next_position(tx: Transaction) -> int:
     """Reserve a job number, because job numbers order the jobs that become ready in the same millisecond."""
     tx.staged.next_number += 1
-    # No job row has this number, so save the counter at commit to keep a restart from reusing it.
-    tx.mark_deleted()
     return tx.staged.next_number - 1
