@@ -34,9 +34,11 @@ nav:
       - tutorial/first-job.md
       - tutorial/graphs.md
       - tutorial/flows.md
+      - tutorial/durable-handlers.md
   - Jobs and queues:
       - howto/schedule-jobs.md
       - howto/retries.md
+      - howto/durable-handlers.md
       - howto/dead-letters.md
       - howto/groups.md
       - howto/queues.md
