@@ -23,6 +23,7 @@ from anvilmq.cli.commands import (
     flow_templates,
     flows,
     groups,
+    imports,
     job_edit,
     jobs,
     load,
@@ -88,6 +89,7 @@ def build_app() -> typer.Typer:
     app.add_typer(_workers(), name="worker")
     app.add_typer(_flows(), name="flow")
     app.add_typer(_schedules(), name="schedule")
+    app.add_typer(_imports(), name="import")
     app.add_typer(_receipts(), name="receipt")
     app.add_typer(_deduplication(), name="dedup")
     register(app, "events", events.events)
@@ -191,6 +193,12 @@ def _schedules() -> typer.Typer:
     register(group, "rm", schedules.remove)
     register(group, "apply", schedules.apply)
     register(group, "lint", schedules.lint)
+    return group
+
+
+def _imports() -> typer.Typer:
+    group = _group("Convert definitions from other systems.")
+    register(group, "cronjobs", imports.cronjobs, prints_data=False, connects=False)
     return group
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
@@ -16,6 +17,7 @@ from anvilmq.manifests import field_paths
 from anvilmq.manifests.specs import ManifestError
 
 T = TypeVar("T")
+_OBJECT_START: Final = re.compile(r"\s*(?=\{)")
 
 
 class Entry(msgspec.Struct, Generic[T], frozen=True):
@@ -53,6 +55,11 @@ def read(paths: Iterable[str], terminal: Terminal, convert: Callable[[Any], T]) 
                 # Besides ManifestError, this covers values that protobuf or JSON cannot encode.
                 entries.append(Entry(where, ManifestError(str(error)), document))
     return entries
+
+
+def parse(data: bytes, source: str) -> list[Any]:
+    """Return the documents in a file, with lists expanded and empty documents omitted. Raises UsageError if invalid."""
+    return list(_flatten(_parse(data, source)))
 
 
 def reject_duplicates(entries: list[Entry[T]], kind: str, name_of: Callable[[T], str]) -> list[Entry[T]]:
@@ -103,4 +110,18 @@ def _parse(data: bytes, source: str) -> Any:
         try:
             return yaml_loader.load_all(data)
         except ValueError as error:
+            if len(values := _split_json(data.decode())) > 1:
+                return [_parse(value.encode(), source) for value in values]
             raise UsageError("FILE", f"{source}: {error}") from error
+
+
+def _split_json(text: str) -> list[str]:
+    """Split consecutive JSON objects, such as the output of `jq '.items[]'`. Return [] for any other text."""
+    decoder, values, position = json.JSONDecoder(), list[str](), 0
+    try:
+        while match := _OBJECT_START.match(text, position):
+            _, position = decoder.raw_decode(text, match.end())
+            values.append(text[match.end() : position])
+    except (ValueError, RecursionError):
+        return []
+    return [] if text[position:].strip() else values

@@ -1,6 +1,7 @@
 """Writes YAML that PyYAML, kubectl and YAML 1.2 parsers all read the same way."""
 
 import re
+from collections.abc import Iterable
 from typing import Any
 
 import yaml
@@ -17,6 +18,26 @@ def _represent_str(dumper: _Dumper, text: str) -> yaml.ScalarNode:
 
 
 _Dumper.add_representer(str, _represent_str)
+
+
+class _ManifestDumper(_Dumper):
+    pass
+
+
+def _represent_script(dumper: _Dumper, text: str) -> yaml.ScalarNode:
+    if "\n" in text and text.replace("\n", "").isprintable():
+        return dumper.represent_scalar("tag:yaml.org,2002:str", text, style="|")
+    return _represent_str(dumper, text)
+
+
+_ManifestDumper.add_representer(str, _represent_script)
+
+
+def dump_manifests(manifests: Iterable[Any], *, allow_unicode: bool) -> str:
+    """Return YAML documents for people to edit, in which multi-line text keeps its line breaks."""
+    return yaml.dump_all(
+        manifests, Dumper=_ManifestDumper, sort_keys=False, allow_unicode=allow_unicode, width=float("inf")
+    )
 
 
 def dump(value: Any) -> str:

@@ -10,8 +10,8 @@ from anvilmq.cli.main import build_app
 from scripts.cli_reference import commands
 
 SHARED = {"--url", "--token-file", "--ca-file", "--client-cert-file", "--client-key-file", "--timeout", "--quiet"}
-WITHOUT_DATA = {"admin maintenance", "dashboard", "dev", "worker run", "worker exec", "worker http"}
-WITHOUT_BROKER = {"admin migrate", "admin restore", "admin verify", "dev", "flow template lint", "flow template render"}
+WITHOUT_DATA = {"admin maintenance", "dashboard", "dev", "worker run", "worker exec", "worker http", "import cronjobs"}
+WITHOUT_BROKER = {"import cronjobs", "admin migrate", "admin restore", "admin verify", "dev", "flow template lint", "flow template render"}
 
 
 COMMANDS = dict(commands(typer.main.get_command(build_app())))

@@ -1,0 +1,56 @@
+"""The `anvilmq import` commands."""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, Final
+
+from anvilmq.cli import exits
+from anvilmq.cli.context import Cli
+from anvilmq.cli.input.options import argument, option
+
+_POOL_NAME: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,28}[a-z0-9])?")
+"""Leaves room for a suffix within the 40 characters of a WorkerPool's name."""
+
+
+def cronjobs(
+    cli: Cli,
+    files: Annotated[list[str] | None, argument("FILE", "YAML or JSON files. Defaults to stdin.")] = None,
+    *,
+    pool: Annotated[
+        str, option("--pool NAME", "Name of the WorkerPool. Use a new name for each import into the same namespace.")
+    ] = "cronjobs",
+    time_zone: Annotated[
+        str | None, option("--time-zone ZONE", "Time zone for CronJobs that set none. Defaults to Etc/UTC.")
+    ] = None,
+    history: Annotated[
+        int | None,
+        option(
+            "--history N",
+            "Keep this many completed and failed runs of each CronJob, instead of following its own limits.",
+            min=1,
+            max=1_000_000,
+        ),
+    ] = None,
+    suspend: Annotated[
+        bool, option("--suspend", "Suspend every scheduler, so that you can apply them while the CronJobs still run.")
+    ] = False,
+) -> int:
+    """Convert Kubernetes CronJobs to AnvilMQ resources.
+
+    Prints a JobScheduler and a Queue for each CronJob, and a WorkerPool for each namespace that runs their pods. Nothing
+    is applied. Other kinds of resources are ignored, and each field that has no equivalent gets a warning. The exit code
+    is 1 if a CronJob had to be left out.
+
+    \b
+    kubectl get cronjobs -o yaml | anvilmq import cronjobs > anvilmq.yaml
+    helm template shop ./chart | anvilmq import cronjobs --history 100
+    """
+    from anvilmq.cli.operations import cronjob_import
+    from anvilmq.cli.operations.cronjob_conversion import Options
+
+    if not _POOL_NAME.fullmatch(pool):
+        raise exits.UsageError("--pool", f"must be 1 to 30 lowercase letters, digits or inner dashes, got {pool!r}")
+    if not files and cli.terminal.stdin.isatty():
+        raise exits.UsageError("FILE", "name a file, or pipe in the output of `kubectl get cronjobs -o yaml`")
+    return cronjob_import.run(cli.terminal, files or ["-"], pool, Options(time_zone or "", history, suspend))

@@ -1,0 +1,50 @@
+"""The API server accepts the output of `anvilmq import cronjobs`."""
+
+import json
+import subprocess
+import sys
+
+import yaml
+
+from tools.cluster import images, settings
+
+RESTRICTED = {
+    "runAsNonRoot": True,
+    "runAsUser": 65532,
+    "allowPrivilegeEscalation": False,
+    "capabilities": {"drop": ["ALL"]},
+    "seccompProfile": {"type": "RuntimeDefault"},
+}
+
+
+def sample_cronjobs(namespace):
+    """Return the sample CronJobs with an image and a security context that the test cluster accepts."""
+    cronjobs = yaml.safe_load((settings.ROOT / "tests/support/cronjobs.yaml").read_text(encoding="utf-8"))["items"]
+    for cronjob in cronjobs:
+        cronjob["metadata"]["namespace"] = namespace
+        pod = cronjob["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+        for container in (*pod.get("initContainers", ()), *pod["containers"]):
+            container |= {
+                "image": images.reference("worker"),
+                "imagePullPolicy": "Never",
+                "securityContext": RESTRICTED,
+            }
+    return cronjobs
+
+
+def import_samples(namespace, *options):
+    command = [sys.executable, "-m", "anvilmq.cli", "import", "cronjobs", *options]
+    cronjobs = json.dumps(sample_cronjobs(namespace))
+    return subprocess.run(command, input=cronjobs, capture_output=True, text=True, check=True).stdout
+
+
+def test_imported_resources_match_the_crds(shared):
+    manifests = import_samples(shared.namespace)
+    accepted = shared("apply", "--dry-run=server", "--validate=strict", "-o", "name", "-f", "-", stdin=manifests)
+    assert accepted.split() == [
+        "workerpool.anvilmq.io/cronjobs",
+        "queue.anvilmq.io/cronjob-clean.up",
+        "jobscheduler.anvilmq.io/clean.up",
+        "queue.anvilmq.io/cronjob-export",
+        "jobscheduler.anvilmq.io/export",
+    ]
