@@ -73,8 +73,12 @@ async def _measure(broker: Broker, options: argparse.Namespace) -> dict[str, dic
         await phase("GetJob", lambda index: {"job_id": job_ids[index]})
         await phase("UpdateJob", lambda index: {"job_id": job_ids[index], "data": payload})
         claims = await phase("ClaimJobs", lambda _: {"worker": {"worker_id": "w"}, "queues": ["unary"], "max_jobs": 1})
-        leases = [{"job_id": one.job_id, "lease_token": one.lease_token} for claim in claims for one in claim.deliveries]
-        await phase("SettleJobs", lambda index: {"settlements": [leases[index] | {"outcome": "SETTLE_OUTCOME_COMPLETE"}]})
+        leases = [
+            {"job_id": one.job_id, "lease_token": one.lease_token} for claim in claims for one in claim.deliveries
+        ]
+        await phase(
+            "SettleJobs", lambda index: {"settlements": [leases[index] | {"outcome": "SETTLE_OUTCOME_COMPLETE"}]}
+        )
     if sorted(lease["job_id"] for lease in leases) != sorted(job_ids) or broker.completed("unary") != options.calls:
         sys.exit("error: a job was lost or delivered twice")
     return figures

@@ -16,6 +16,7 @@ from anvilmq_broker.domain.commands import Command, Notice, Outcome, Query, Quer
 from anvilmq_broker.domain.leadership import Candidate
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.attempts import Claim, Claimed, Delivery, Renew, Report, Settle
+from anvilmq_broker.domain.messages.checkpoints import SaveSteps
 from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.messages.flows import AddFlows
 from anvilmq_broker.domain.messages.maintenance import Reap
@@ -33,7 +34,7 @@ from anvilmq_broker.ipc.fair_share import FairShare
 MAX_IN_FLIGHT_ADD_BYTES: Final = link.MAX_IN_FLIGHT_BYTES * 3 // 4
 """Requests that add jobs have a lower in-flight limit than others, so that running jobs can finish under overload."""
 _ADDING: Final = frozenset({AddJobs, AddFlows})
-_NEVER_REJECTED: Final = frozenset({Settle, Renew, Report, Reap})
+_NEVER_REJECTED: Final = frozenset({Settle, SaveSteps, Renew, Report, Reap})
 _HELLO_TIMEOUT_S: Final = 10.0
 
 OnNotice = Callable[[Notice], None]

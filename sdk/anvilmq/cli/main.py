@@ -25,6 +25,7 @@ from anvilmq.cli.commands import (
     groups,
     imports,
     job_edit,
+    job_signal,
     jobs,
     load,
     queue_removal,
@@ -111,6 +112,7 @@ def _jobs() -> typer.Typer:
     register(group, "retry", jobs.retry)
     register(group, "promote", jobs.promote)
     register(group, "edit", job_edit.edit)
+    register(group, "signal", job_signal.signal)
     register(group, "rm", jobs.remove)
     return group
 

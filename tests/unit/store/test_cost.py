@@ -265,26 +265,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
     yield from flow_workload(store)
     yield from admin_workload(store)
     yield from durable_workload(store)
-    yield from graph_workload(store)
-
-
-def graph_workload(store: StoreDriver) -> Iterator[str]:
-    job = {"queue": "graphs"}
-    graph = graphs.add_graph(
-        store,
-        graphs.step("list", job=job),
-        graphs.step("each", data="$(item)", for_each="$(steps.list.result)", job=job),
-        graphs.step("approve", "each", signal=HOUR),
-    )
-    yield "add a graph"
-    for result in (b"[1, 2]", b"1", b"2"):
-        store.settle(complete(store.start("graphs"), result))
-    graph.job("approve")
-    graph.signal("approve")
-    yield "run a graph"
-    store.send(RetryJob(graph["list"]))
-    store.send(DeleteJob(graph.ref))
-    yield "retry and delete a graph"
+    yield from graphs.workload(store)
 
 
 def durable_workload(store: StoreDriver) -> Iterator[str]:

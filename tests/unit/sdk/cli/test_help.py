@@ -11,7 +11,15 @@ from scripts.cli_reference import commands
 
 SHARED = {"--url", "--token-file", "--ca-file", "--client-cert-file", "--client-key-file", "--timeout", "--quiet"}
 WITHOUT_DATA = {"admin maintenance", "dashboard", "dev", "worker run", "worker exec", "worker http", "import cronjobs"}
-WITHOUT_BROKER = {"import cronjobs", "admin migrate", "admin restore", "admin verify", "dev", "flow template lint", "flow template render"}
+WITHOUT_BROKER = {
+    "import cronjobs",
+    "admin migrate",
+    "admin restore",
+    "admin verify",
+    "dev",
+    "flow template lint",
+    "flow template render",
+}
 
 
 COMMANDS = dict(commands(typer.main.get_command(build_app())))
@@ -21,7 +29,7 @@ def test_command_list():
     assert set(COMMANDS) == {
         "dev", "dashboard", "add", "load", "version",
         "job list", "job get", "job why", "job logs", "job wait", "job cancel", "job retry",
-        "job errors", "job rm", "job edit", "job promote", "queue drain", "queue clean", "queue obliterate",
+        "job errors", "job rm", "job edit", "job signal", "import cronjobs", "job promote", "queue drain", "queue clean", "queue obliterate",
         "queue list", "queue get", "queue top", "queue metrics", "queue set", "queue apply", "queue reset",
         "queue pause", "queue resume", "queue limit-for",
         "admin backup", "admin compact", "admin maintenance", "admin restore", "admin storage", "admin verify",
