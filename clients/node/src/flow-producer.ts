@@ -1,6 +1,11 @@
 import { EventEmitter } from "node:events";
+import { Graph } from "./graphs/graph";
+import { Pipeline } from "./graphs/pipelines";
+import { GraphRun } from "./graphs/run";
 import { Job } from "./job";
+import type { Spec } from "./job-options";
 import { type FlowQuery, readFlow } from "./jobs/flows";
+import type { Untyped } from "./payloads";
 import { type FlowJob, toRoot } from "./producer/flow-nodes";
 import { FlowWriter, type StoredNode } from "./producer/flows";
 import { toBrokerName } from "./queues/names";
@@ -16,7 +21,7 @@ export interface JobNode {
 // NestJS passes the name under which it registered the producer.
 const checkOptions = shape({ connection: anything, prefix: text, name: text });
 
-/** Adds flows, which are trees of jobs in which each parent runs after its children. */
+/** Adds flows, which are graphs of steps, or trees of jobs in which each parent runs after its children. */
 export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   /** @internal The producer's jobs share this connection. */
   readonly connection: Connection;
@@ -46,6 +51,17 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     array(flows, "flows");
     const roots = flows.map((flow, index) => toRoot(flow, `flows[${index}]`, this.#options.prefix));
     return (await this.#writer.addBulk(roots)).map((root) => this.#toJobNode(root));
+  }
+
+  /** Adds a `Graph`, or the result of `chain` or `parallel`, atomically. */
+  async addGraph<Result = Untyped>(flow: Graph | Pipeline): Promise<GraphRun<Result>> {
+    const { graph, shape } = flow instanceof Pipeline ? flow.toGraph() : { graph: flow, shape: undefined };
+    if (!(graph instanceof Graph)) throw new TypeError("flow: must be a Graph, or the result of chain or parallel");
+    const message = graph.toMessage(this.#options.prefix);
+    const specs = message.steps.flatMap((step) => step.job ?? []);
+    const id = await this.#writer.addGraph(message, specs);
+    const root = new Job(this, id, { queue: (specs[0] as Spec).queue, name: graph.name, data: Buffer.alloc(0) });
+    return new GraphRun(this.connection, id, root, shape);
   }
 
   /** Returns a job with its descendants, or undefined if the queue has no such job. */

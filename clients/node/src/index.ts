@@ -7,6 +7,10 @@ export {
   WaitingError,
 } from "./errors";
 export { FlowProducer, type JobNode } from "./flow-producer";
+export { Graph, type GraphOptions, type SignalOptions, type Step, type StepJob } from "./graphs/graph";
+export { chain, type Pipeline, type PipelineJob, parallel } from "./graphs/pipelines";
+export { type Condition, item, type Reference } from "./graphs/references";
+export type { GraphRun } from "./graphs/run";
 export { Job, type JobState } from "./job";
 export type { BackoffOptions, DeduplicationOptions, JobsOptions, KeepJobs } from "./job-options";
 export type { JobProgress, RetryOptions } from "./jobs/base";

@@ -2,9 +2,11 @@
 // biome-ignore lint/suspicious/noExplicitAny: Code that is written for BullMQ's default type parameters must compile.
 export type Untyped = any;
 
-export function toJson(value: unknown, path: string): string {
+type Replacer = (key: string, value: unknown) => unknown;
+
+export function toJson(value: unknown, path: string, replacer?: Replacer): string {
   try {
-    const json = JSON.stringify(value ?? null);
+    const json = JSON.stringify(value ?? null, replacer);
     if (json === undefined) throw new TypeError(`got a ${typeof value}`);
     return json;
   } catch (cause) {
@@ -12,8 +14,8 @@ export function toJson(value: unknown, path: string): string {
   }
 }
 
-export function encodePayload(value: unknown, path: string): Buffer {
-  return Buffer.from(toJson(value, path));
+export function encodePayload(value: unknown, path: string, replacer?: Replacer): Buffer {
+  return Buffer.from(toJson(value, path, replacer));
 }
 
 /** Parses JSON. Other content types, which other clients can send, are returned as a Buffer. */

@@ -29,7 +29,7 @@ export interface FlowNode extends Sized {
 }
 
 export const MAX_KEY_BYTES = 128;
-const GENERATED_KEY_TTL_MS = 600_000;
+export const GENERATED_KEY_TTL_MS = 600_000;
 const checkNode = shape<FlowJob>(
   { name: text, queueName: text, data: anything, prefix: text, opts: checkJobOptions, key: text, children: array },
   { required: ["name", "queueName"] },

@@ -4,6 +4,7 @@ import { AnvilError, closedError, hasReason, ignoreNotFound, isTransient } from 
 import * as api from "../generated/api";
 import type { Spec } from "../job-options";
 import { findJob } from "../jobs/lookup";
+import type { Init } from "../transport/codec";
 import type { Connection } from "../transport/connection";
 import { specFeatures } from "../transport/features";
 import { Batcher, type Entry } from "./batcher";
@@ -40,9 +41,25 @@ export class FlowWriter {
     return this.#operations.track(this.#sendMixed(roots));
   }
 
+  /** Adds a graph, and returns the ID of the new or existing flow. */
+  async addGraph(graph: Init<api.Graph>, specs: Spec[]): Promise<string> {
+    if (this.#closed) throw closedError();
+    return this.#operations.track(this.#sendGraph(graph, specs));
+  }
+
   async close(): Promise<void> {
     this.#closed = true;
     await Promise.all([this.#batcher.flush(), this.#operations.wait()]);
+  }
+
+  async #sendGraph(graph: Init<api.Graph>, specs: Spec[]): Promise<string> {
+    await this.connection.require("graphs", ...specFeatures(specs));
+    try {
+      return (await this.connection.call("AddFlow", { root: { graph } })).flowId;
+    } catch (error) {
+      if (!isRepeat(error)) throw error;
+      return error.metadata.flow_id as string;
+    }
   }
 
   async #sendBatch(batch: Entry<FlowNode, StoredNode>[], deadline: number): Promise<void> {

@@ -1,0 +1,67 @@
+import { encodePayload } from "../payloads";
+
+type Scalar = string | number | boolean | null;
+
+/** The `when` option of a step. Create one with `Reference.isIn` or `Reference.notIn`. */
+export class Condition {
+  /** @internal */
+  constructor(
+    readonly value: Reference,
+    readonly options: Scalar[],
+    readonly negated: boolean,
+  ) {}
+}
+
+let encodingStep = false;
+
+/** A value that the broker fills in before a step starts, such as the result of an earlier step. */
+export class Reference {
+  /** @internal */
+  constructor(readonly path: string) {}
+
+  /** Refers to a field or an array element, as in `listing.result.at("files", 0)`. */
+  at(...fields: (string | number)[]): Reference {
+    for (const field of fields) {
+      const isIndex = Number.isInteger(field) && (field as number) >= 0;
+      if (!isIndex && !(typeof field === "string" && /^[^.()"\\\p{Cc}]+$/u.test(field)))
+        throw new TypeError(`field: must be an index from 0, or a name without . ( ) " or \\, got ${String(field)}`);
+    }
+    return new Reference([this.path, ...fields].join("."));
+  }
+
+  /** Returns a condition that runs a step only if the value equals one of the options. */
+  isIn(...options: Scalar[]): Condition {
+    return new Condition(this, options, false);
+  }
+
+  /** Returns a condition that skips a step if the value equals one of the options. */
+  notIn(...options: Scalar[]): Condition {
+    return new Condition(this, options, true);
+  }
+
+  /** @internal Keeps a reference from being sent as an ordinary object. */
+  toJSON(): this {
+    return encodingStep ? this : this[Symbol.toPrimitive]();
+  }
+
+  /** @internal */
+  [Symbol.toPrimitive](): never {
+    throw new TypeError(`${this.path} has no value until the flow runs. Pass it as a whole value in a step's data.`);
+  }
+}
+
+/** In the data of a step with `forEach`, the current item. */
+export const item = new Reference("item");
+
+/** Encodes a value in the syntax of steps, in which only references are placeholders. */
+export function encodeWithReferences(value: unknown, path: string): Buffer {
+  encodingStep = true;
+  try {
+    return encodePayload(value, path, (_, part) => {
+      if (part instanceof Reference) return `$(${part.path})`;
+      return typeof part === "string" ? part.replaceAll("$(", () => "$$(") : part;
+    });
+  } finally {
+    encodingStep = false;
+  }
+}

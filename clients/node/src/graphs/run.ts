@@ -1,0 +1,61 @@
+import { status } from "@grpc/grpc-js";
+import { AnvilError } from "../errors";
+import type { Job } from "../job";
+import { decodePayload, encodePayload, type Untyped } from "../payloads";
+import type { Connection } from "../transport/connection";
+import type { WaitOptions } from "../wait";
+import { mapShape, type Shape } from "./pipelines";
+
+/** A graph that has been added. */
+export class GraphRun<Result = Untyped> {
+  readonly #connection: Connection;
+  readonly #shape: Shape | undefined;
+
+  /** @internal */
+  constructor(
+    connection: Connection,
+    /** The flow ID. */
+    readonly id: string,
+    /** The flow's root, which the broker completes when every step has finished. */
+    readonly job: Job,
+    shape?: Shape,
+  ) {
+    this.#connection = connection;
+    this.#shape = shape;
+  }
+
+  /** Resolves to the flow's result, or rejects if the flow fails or is cancelled. */
+  async waitUntilFinished(options?: WaitOptions): Promise<Result> {
+    const results = new Map(Object.entries(await this.job.waitUntilFinished(options)));
+    if (!this.#shape) return Object.fromEntries(results) as Result;
+    let isComplete = true;
+    mapShape(this.#shape, (step) => {
+      isComplete &&= results.has(step.name);
+    });
+    if (!isComplete) {
+      // The root omits results that are too large or are not JSON.
+      const steps = await this.#connection.collect("GetChildrenValues", { jobId: this.id }, (page) => page.children);
+      for (const { key, value, valueContentType } of steps) results.set(key, decodePayload(value, valueContentType));
+    }
+    return mapShape(this.#shape, ({ name }) => {
+      if (results.has(name)) return results.get(name);
+      const message = `step ${name} of flow ${this.id} has been removed, along with its result`;
+      throw new AnvilError({ code: status.NOT_FOUND, reason: "JOB_NOT_FOUND", message });
+    }) as Result;
+  }
+
+  /** Completes a signal step, with `value` as its result. The signal is kept if the step has not started yet. */
+  async approve(step: string, value: unknown = true): Promise<void> {
+    await this.#connection.call("SignalJob", { jobId: this.id, name: step, value: encodePayload(value, "value") });
+  }
+
+  /** Resets the failed steps and every step after them. Other steps keep their results. */
+  async retry(): Promise<void> {
+    await this.#connection.callOnce("RetryFlow", { flowId: this.id });
+  }
+
+  /** Cancels every unfinished step. */
+  async cancel(reason = ""): Promise<void> {
+    await this.#connection.call("CancelFlow", { flowId: this.id, reason });
+  }
+}
