@@ -97,3 +97,24 @@ test("Bull Board edits a schedule without changing its job, and runs it", async 
     [[7, 9]],
   );
 });
+
+test("Bull Board rejects an invalid job, retries duplicates and empties a queue of retried jobs", async (t) => {
+  const { queue, work } = setup(t);
+  const { request } = await startBoard(t, queue);
+  await assert.rejects(
+    request("POST", "add", { name: "job", data: {}, options: { attempts: -1 } }),
+    /400.*options.attempts/,
+  );
+  await assert.rejects(request("POST", "add", { name: "x".repeat(200), data: {}, options: {} }), /400.*name/);
+  const worker = work(() => Promise.reject(new Error("broken")));
+  for (let count = 0; count < 3; count++) {
+    await assert.rejects(
+      (await queue.add("job", {}, { attempts: 1, deduplication: { id: "sync" } })).waitUntilFinished(),
+    );
+  }
+  await worker.close();
+  await request("PUT", "retry/failed");
+  assert.deepEqual(await queue.getJobCounts("waiting", "failed"), { waiting: 3, failed: 0 });
+  await request("PUT", "empty");
+  assert.equal(await queue.count(), 0);
+});
