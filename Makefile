@@ -94,6 +94,10 @@ e2e-node: $(STAMP) ## Lint all JavaScript, and type-check and test the Node.js c
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.redis_server
 	@$(PYTEST) tests/e2e/node $(ARGS)
 
+.PHONY: e2e-backlog
+e2e-backlog: ## Copy 100,000 jobs from BullMQ across an interruption (e2e-node copies 4,000)
+	@COPY_JOBS=100000 $(MAKE) --no-print-directory e2e-node ARGS="-k 'backlog_copy and interruption' -rP"
+
 .PHONY: e2e-monitoring
 e2e-monitoring: $(STAMP) ## Test the alerts and the Grafana queries on Prometheus (installed from Debian if there is none)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.prometheus

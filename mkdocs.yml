@@ -66,6 +66,7 @@ nav:
   - Node.js:
       - howto/node.md
       - howto/migrate-from-bullmq.md
+      - howto/copy-from-bullmq.md
       - howto/migrate-from-groupmq.md
   - Kubernetes:
       - howto/install-on-kubernetes.md

@@ -1,7 +1,7 @@
 """Compares a compatibility layer, such as `@anvilmq/client/bullmq`, with the package that it replaces."""
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 
 from tests.compatibility.node_exports import members
@@ -15,10 +15,12 @@ class Peer:
     Attributes:
         package: The package's name on npm.
         types: The classes, options and event maps to compare. Both packages must export them.
+        expressions: TypeScript for the types that a plain name does not select. `$` stands for the module.
     """
 
     package: str
     types: tuple[str, ...]
+    expressions: dict[str, str] = field(default_factory=dict)
 
     @property
     def suites(self) -> list[str]:
@@ -57,7 +59,9 @@ class Peer:
         return self._declared(self.package), self._declared(f"@anvilmq/client/{self.package}")
 
     def _declared(self, module: str) -> dict[str, set[str]]:
-        types = {name: f"import('{module}').{name}" for name in self.types}
+        types = {
+            name: self.expressions.get(name, f"$.{name}").replace("$", f"import('{module}')") for name in self.types
+        }
         declared = members(types | {"Emitter": "import('node:events').EventEmitter"})
         assert all(declared.values()), f"a type in {module} has no members"
         return {name: set(declared[name]) - set(declared["Emitter"]) for name in self.types}

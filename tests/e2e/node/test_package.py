@@ -26,9 +26,10 @@ queue.add("double", { n: 21 }).then(async (job) => {
 def project(tmp_path_factory):
     directory = tmp_path_factory.mktemp("project")
     # Skip the rebuild, because other tests are using the compiled files.
-    client, alias = run("npm", "pack", "--ignore-scripts", "--pack-destination", directory, ".", "./bullmq").split()
+    pack = ("npm", "pack", "--ignore-scripts", "--pack-destination", directory)
+    client, bullmq, groupmq = run(*pack, ".", "./bullmq", "./groupmq").split()
     (directory / "package.json").write_text("{}")
-    run(*INSTALL, f"./{client}", f"bullmq@file:./{alias}", cwd=directory)
+    run(*INSTALL, f"./{client}", f"bullmq@file:./{bullmq}", f"groupmq@file:./{groupmq}", cwd=directory)
     return directory
 
 
@@ -52,6 +53,10 @@ def test_guide_works_as_written(project, broker_url, page):
                 shell.write(block)
         for command in commands:
             shell.type(command)
+
+
+def test_copy_command_is_installed(project):
+    assert run(project / "node_modules/.bin/anvilmq-copy-bullmq", "--help").startswith("Usage:")
 
 
 def test_lock_file_names_no_registry():

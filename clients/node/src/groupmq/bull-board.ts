@@ -1,0 +1,29 @@
+import type { AnvilMQAdapter } from "../bull-board";
+import type { Untyped } from "../payloads";
+import type { Queue } from "./queue";
+
+export interface GroupMQBullBoardAdapterOptions {
+  readOnlyMode?: boolean;
+  prefix?: string;
+  delimiter?: string;
+  description?: string;
+  displayName?: string;
+}
+
+export type BullBoardGroupMQAdapter<_T = Untyped> = AnvilMQAdapter;
+
+/** Shows a queue in Bull Board. That package is optional, so it is loaded only when an adapter is created. */
+export const BullBoardGroupMQAdapter = function createAdapter(queue: Queue, options?: GroupMQBullBoardAdapterOptions) {
+  return new (loadAdapter())(queue.client, options);
+} as unknown as new <T = Untyped>(
+  queue: Queue<T>,
+  options?: GroupMQBullBoardAdapterOptions,
+) => AnvilMQAdapter;
+
+function loadAdapter(): typeof AnvilMQAdapter {
+  try {
+    return require("../bull-board").AnvilMQAdapter;
+  } catch (cause) {
+    throw new Error("BullBoardGroupMQAdapter needs Bull Board. Install @bull-board/api.", { cause });
+  }
+}

@@ -1,0 +1,106 @@
+import type { Job as ClientJob } from "../job";
+import type { Untyped } from "../payloads";
+import { toMaxAttempts } from "./options";
+import type { Queue } from "./queue";
+
+export type Status =
+  "latest" | "active" | "waiting" | "waiting-children" | "prioritized" | "completed" | "failed" | "delayed" | "paused";
+
+/** The job that a handler receives. Times are in Unix milliseconds. */
+export interface ReservedJob<T = Untyped> {
+  id: string;
+  groupId: string;
+  data: T;
+  /** Number of attempts that have failed. */
+  attempts: number;
+  maxAttempts: number;
+  timestamp: number;
+  orderMs: number;
+  /** When the lease would expire if it were not renewed. */
+  deadlineAt: number;
+}
+
+export function toReservedJob<T>(job: ClientJob<T>, leaseMs: number): ReservedJob<T> {
+  const { id, groupId = "", data, attemptsMade: attempts, timestamp, opts } = job;
+  const maxAttempts = toMaxAttempts(opts);
+  const deadlineAt = (job.processedOn ?? Date.now()) + leaseMs;
+  return { id, groupId, data, attempts, maxAttempts, timestamp, orderMs: opts.orderMs ?? timestamp, deadlineAt };
+}
+
+/** The fields of the client's job that a `Job` is built from. */
+export type Source<T> = Pick<ClientJob<T>, "id" | "name" | "data" | "timestamp" | "opts"> & Partial<ClientJob<T>>;
+
+/** A snapshot of a job. */
+export class Job<T = Untyped> {
+  readonly id: string;
+  readonly name: string;
+  readonly data: T;
+  readonly groupId: string;
+  /** Number of attempts that have failed. */
+  readonly attemptsMade: number;
+  /** `delay` is the time that remained when the job was read. */
+  readonly opts: { attempts: number; delay?: number };
+  readonly processedOn?: number;
+  readonly finishedOn?: number;
+  readonly failedReason: string;
+  readonly stacktrace?: string;
+  readonly returnvalue?: Untyped;
+  readonly timestamp: number;
+  readonly orderMs?: number;
+
+  /** Jobs are created by `Queue` and `Worker`. */
+  constructor(
+    readonly queue: Queue<T>,
+    source: Source<T>,
+    readonly status: Status | "unknown",
+  ) {
+    const delay = source.timestamp + (source.delay ?? 0) - Date.now();
+    this.id = source.id;
+    this.name = source.name;
+    this.data = source.data;
+    this.groupId = source.groupId ?? "";
+    this.attemptsMade = (source.attemptsMade ?? 0) - (status === "completed" ? 1 : 0);
+    this.opts = { attempts: toMaxAttempts(source.opts), delay: status === "delayed" && delay > 0 ? delay : undefined };
+    this.processedOn = source.processedOn;
+    this.finishedOn = source.finishedOn;
+    this.failedReason = (source.failedReason || undefined) as string;
+    this.stacktrace = source.stacktrace?.at(-1);
+    this.returnvalue = status === "completed" ? source.returnvalue : undefined;
+    this.timestamp = source.timestamp;
+    this.orderMs = source.opts.orderMs;
+  }
+
+  /** Returns `status`. Call `queue.getJob` for the current state. */
+  async getState(): Promise<Status | "stuck" | "unknown"> {
+    return this.status;
+  }
+
+  changeDelay(delay: number): Promise<boolean> {
+    return this.queue.changeDelay(this.id, delay);
+  }
+
+  async promote(): Promise<void> {
+    await this.queue.promote(this.id);
+  }
+
+  async remove(): Promise<void> {
+    await this.queue.remove(this.id);
+  }
+
+  async retry(_state?: "completed" | "failed"): Promise<void> {
+    await this.queue.retry(this.id);
+  }
+
+  updateData(data: T): Promise<void> {
+    return this.queue.updateData(this.id, data);
+  }
+
+  update(data: T): Promise<void> {
+    return this.updateData(data);
+  }
+
+  toJSON() {
+    const { queue: _, stacktrace, ...fields } = { ...(this as Job<T>) };
+    return { ...fields, stacktrace: stacktrace ? [stacktrace] : null, progress: 0 };
+  }
+}

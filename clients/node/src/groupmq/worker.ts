@@ -1,0 +1,205 @@
+import { EventEmitter } from "node:events";
+import type { Job as ClientJob } from "../job";
+import type { Untyped } from "../payloads";
+import { duration } from "../validation";
+import { Worker as ClientWorker } from "../worker/worker";
+import { Job, type ReservedJob, toReservedJob } from "./job";
+import { type AddOptions, checkWorkerOptions, defaultBackoff, type WorkerOptions } from "./options";
+
+export interface WorkerEvents<T = Untyped> {
+  /** The worker has connected or reconnected. */
+  ready: () => void;
+  completed: (job: Job<T>) => void;
+  /** An attempt failed, or the broker failed a job because it stalled too often. */
+  failed: (job: Job<T>) => void;
+  /** The handler threw, or the worker cannot reach the broker or has stopped. */
+  error: (error: Error) => void;
+  stalled: (jobId: string, groupId: string) => void;
+  /** The connection to the broker was lost. */
+  "ioredis:close": () => void;
+  /** The job was still running when `close` stopped waiting. */
+  "graceful-timeout": (job: Job<T>) => void;
+  closed: () => void;
+}
+
+type EventArguments<T> = { [Name in keyof WorkerEvents<T>]: Parameters<WorkerEvents<T>[Name]> };
+
+export interface CurrentJob<T> {
+  job: ReservedJob<T>;
+  processingTimeMs: number;
+}
+
+/** Runs a handler for each job of a queue. It starts immediately. */
+export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
+  readonly name: string;
+  readonly #options: WorkerOptions<T>;
+  readonly #client: ClientWorker<T>;
+  readonly #running = new Map<ClientJob<T>, ReservedJob<T>>();
+  readonly #stopped: Promise<void>;
+  #started = 0;
+  #lastStartAt = Date.now();
+  #closed = false;
+
+  constructor(options: WorkerOptions<T>) {
+    checkWorkerOptions(options, "options");
+    super();
+    const { queue, backoff = defaultBackoff } = options;
+    const concurrency = options.concurrency || 1;
+    const maxAttempts = options.maxAttempts ?? queue.maxAttemptsDefault;
+    this.name = options.name ?? queue.name;
+    this.#options = options;
+    this.#client = new ClientWorker<T>(queue.rawNamespace, (job) => this.#process(job), {
+      ...queue.workerOptions,
+      name: options.name,
+      concurrency,
+      // A prefetched job would block its group while another worker is idle.
+      prefetch: 0,
+      autorun: false,
+      maxStalledCount: options.maxStalledCount ?? (concurrency > 50 ? 2 : 1),
+      settings: { backoffStrategy: (attempt) => (attempt >= maxAttempts ? -1 : Math.max(0, backoff(attempt))) },
+    });
+    this.#client
+      .on("ready", () => this.#notify("ready"))
+      .on("completed", (job) => this.#notify("completed", new Job(queue, job, "completed")))
+      .on("failed", (job) => this.#onFailed(job))
+      .on("stalled", (id) => void this.#onStalled(id))
+      .on("disconnected", (error) => this.#onDisconnected(error))
+      .on("error", (error) => this.#onError(error));
+    this.#stopped = this.#client.run().catch((error) => {
+      this.#onError(error);
+      // Without this, a worker that has no listener would stop silently.
+      if (!options.onError && !this.listenerCount("error")) process.emitWarning(error);
+    });
+  }
+
+  get isClosed(): boolean {
+    return this.#closed;
+  }
+
+  /** Resolves when the worker has stopped. */
+  run(): Promise<void> {
+    return this.#stopped;
+  }
+
+  add(options: AddOptions<T>): Promise<Job<T>> {
+    return this.#options.queue.add(options);
+  }
+
+  isProcessing(): boolean {
+    return this.#running.size > 0;
+  }
+
+  /** Returns the job that has been running the longest. */
+  getCurrentJob(): CurrentJob<T> | null {
+    return this.getCurrentJobs()[0] ?? null;
+  }
+
+  getCurrentJobs(): CurrentJob<T>[] {
+    return [...this.#running].map(([{ processedOn = 0 }, job]) => ({
+      job,
+      processingTimeMs: Date.now() - processedOn,
+    }));
+  }
+
+  /** The worker does not poll, so the first two of the `blockingStats` are always 0. */
+  getWorkerMetrics() {
+    return {
+      name: this.name,
+      totalJobsProcessed: this.#started,
+      lastJobPickupTime: this.#lastStartAt,
+      timeSinceLastJob: (Date.now() - this.#lastStartAt) as number | null,
+      blockingStats: { totalBlockingCalls: 0, consecutiveEmptyReserves: 0, lastActivityTime: this.#lastStartAt },
+      isProcessing: this.isProcessing(),
+      jobsInProgressCount: this.#running.size,
+      jobsInProgress: this.getCurrentJobs().map(describe),
+    };
+  }
+
+  /**
+   * Stops taking jobs, and waits up to `gracefulTimeoutMs` for the running ones.
+   *
+   * A job that outlasts the timeout keeps its lease until it ends or the process exits, so its group stays in order.
+   */
+  async close(gracefulTimeoutMs = 30_000): Promise<void> {
+    duration(gracefulTimeoutMs, "gracefulTimeoutMs");
+    let timer: NodeJS.Timeout | undefined;
+    const timeout = new Promise((resolve) => (timer = setTimeout(resolve, Math.min(gracefulTimeoutMs, 2 ** 31 - 1))));
+    await Promise.race([this.#client.close(), timeout]);
+    clearTimeout(timer);
+    if (this.#closed) return;
+    this.#closed = true;
+    for (const job of this.#running.keys())
+      this.#notify("graceful-timeout", new Job(this.#options.queue, job, "active"));
+    this.#running.clear();
+    this.#notify("closed");
+  }
+
+  async #process(job: ClientJob<T>): Promise<unknown> {
+    const reserved = toReservedJob(job, this.#options.queue.workerOptions.lockDuration);
+    this.#running.set(job, reserved);
+    this.#started++;
+    this.#lastStartAt = Date.now();
+    try {
+      return await this.#options.handler(reserved);
+    } catch (error) {
+      this.#onError(error, reserved);
+      throw error;
+    } finally {
+      this.#running.delete(job);
+    }
+  }
+
+  #onFailed(job: ClientJob<T>): void {
+    // GroupMQ emits this before it counts the attempt.
+    const attemptsMade = Math.max(0, job.attemptsMade - (job.token ? 1 : 0));
+    const source = { ...job, attemptsMade, finishedOn: job.finishedOn ?? Date.now() };
+    this.#notify("failed", new Job(this.#options.queue, source, "failed"));
+  }
+
+  /** A token without the read and admin scopes cannot look the job up or remove it, which is not an error. */
+  async #onStalled(id: string): Promise<void> {
+    const { queue } = this.#options;
+    const job = await queue.getJob(id).catch(() => undefined);
+    // No worker settled the job, so `keepFailed` has not been applied to it.
+    if (job?.status === "failed" && !queue.workerOptions.removeOnFail) await job.remove().catch(() => {});
+    this.#notify("stalled", id, job?.groupId ?? "");
+  }
+
+  #onDisconnected(error: Error): void {
+    const { logger } = this.#options;
+    (logger === true ? console : logger)?.warn(`[${this.name}] ${error.message}`);
+    this.#notify("ioredis:close");
+    this.#onError(error);
+  }
+
+  #onError(error: unknown, job?: ReservedJob<T>): void {
+    guard("onError", () => this.#options.onError?.(error, job));
+    this.#notify("error", error instanceof Error ? error : new Error(String(error)));
+  }
+
+  /** As in GroupMQ, neither an error without a listener nor a listener that throws ends the process. */
+  #notify<Name extends keyof WorkerEvents>(name: Name, ...args: EventArguments<T>[Name]): void {
+    for (const listener of (this as EventEmitter).rawListeners(name)) guard(name, () => listener.apply(this, args));
+  }
+}
+
+export function getWorkersStatus<T = Untyped>(workers: Worker<T>[]) {
+  const statuses = workers.map((worker, index) => {
+    const [currentJob] = worker.getCurrentJobs().map(describe);
+    return { index, isProcessing: worker.isProcessing(), currentJob };
+  });
+  const processing = statuses.filter(({ isProcessing }) => isProcessing).length;
+  return { total: workers.length, processing, idle: workers.length - processing, workers: statuses };
+}
+
+function describe({ job, processingTimeMs }: CurrentJob<unknown>) {
+  return { jobId: job.id, groupId: job.groupId, processingTimeMs };
+}
+
+function guard(name: string, call: () => void): void {
+  try {
+    call();
+  } catch (error) {
+    console.error(`The worker's ${name} listener threw:`, error);
+  }
+}

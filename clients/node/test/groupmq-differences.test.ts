@@ -1,0 +1,55 @@
+// What the GroupMQ guide lists as different. The scenarios that GroupMQ also passes are in groupmq/.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Queue, Worker } from "@anvilmq/client/groupmq";
+import { setup } from "./groupmq/support";
+import { eventually } from "./peer";
+
+test("only the newest failed jobs are kept, and they hold their IDs", async (t) => {
+  const { queue, work } = setup(t, { keepFailed: 1, maxAttempts: 1 });
+  for (const jobId of ["old", "new"]) await queue.add({ groupId: "a", data: 1, jobId });
+  work(() => assert.fail("rejected"));
+
+  await eventually(async () => (await queue.getFailedJobs(9)).map((job) => job.id), ["new"]);
+
+  const job = await queue.add({ groupId: "a", data: 2, jobId: "new" });
+  assert.deepEqual([job.status, job.data], ["failed", 1]);
+});
+
+test("values beyond the limits are rejected", async (t) => {
+  const { queue } = setup(t);
+  await assert.rejects(queue.add({ groupId: "g".repeat(256), data: 0 }), /groupId.*255/);
+  await assert.rejects(queue.add({ groupId: "a", data: 0, jobId: "j".repeat(256) }), /jobId.*255/);
+  await assert.rejects(queue.add({ groupId: "a", data: "x".repeat(1 << 20) }), { reason: "PAYLOAD_TOO_LARGE" });
+  await assert.rejects(queue.add({ groupId: "a", data: 0, repeat: { every: 99 } }), /every.*100/);
+  assert.throws(() => new Queue({ namespace: "limits", keepCompleted: 100_001 }), /keepCompleted.*100000/);
+});
+
+test("a lease lasts at least a second", async (t) => {
+  const { queue } = setup(t, { jobTimeoutMs: 50 });
+  await queue.add({ groupId: "a", data: 0 });
+  const before = Date.now();
+
+  const job = await queue.reserve();
+
+  assert.ok(job && job.deadlineAt >= before + 1000);
+  await queue.complete(job);
+});
+
+test("unknown options and foreign queues are errors", () => {
+  assert.throws(() => new Queue({ namespace: "typo", keepComplete: 1 } as never), /keepComplete: unsupported/);
+  assert.throws(() => new Worker({ queue: {} as never, handler: async () => {} }), /must be a Queue/);
+});
+
+test("only the queue that reserved a job can finish it", async (t) => {
+  const { queue, namespace } = setup(t);
+  const other = new Queue({ namespace });
+  t.after(() => other.close());
+  await queue.add({ groupId: "a", data: 0 });
+  const job = await queue.reserve();
+  assert.ok(job);
+
+  await assert.rejects(other.complete(job), /is not reserved/);
+
+  await queue.complete(job);
+});

@@ -1,0 +1,19 @@
+"""`anvilmq-copy-bullmq` copies a backlog from a real Redis."""
+
+import os
+
+import pytest
+
+from tests.e2e.node.commands import run
+
+# `make e2e-backlog` raises COPY_JOBS.
+TIMEOUT = 900 if "COPY_JOBS" in os.environ else 100
+
+
+@pytest.mark.timeout(TIMEOUT + 20)
+@pytest.mark.parametrize("suite", ["backlog", "interruption"])
+def test_scenarios_pass(broker_url, redis_port, suite):
+    command = ("node", "--test-reporter=spec", f"build/copy/{suite}.test.js")
+    output = run(*command, timeout=TIMEOUT, ANVILMQ_URL=broker_url, REDIS_PORT=str(redis_port))
+    print(output)
+    assert " fail 0" in output
