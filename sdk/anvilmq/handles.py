@@ -54,6 +54,7 @@ class Wait(msgspec.Struct, frozen=True):
         holder_state: "failed" or "cancelled" if a child with the "block_parent" policy blocks the job. Retry or delete
             that child to continue.
         checkpoints: The sleeps, signals and calls that a suspended job is waiting for.
+        steps: In a graph, the names of up to 10 steps that the job is waiting for, or the name of its signal.
     """
 
     reason: str
@@ -65,6 +66,7 @@ class Wait(msgspec.Struct, frozen=True):
     pending_children: int
     holder_state: State | None = None
     checkpoints: list[Checkpoint] = []
+    steps: list[str] = []
 
 
 class SentSignal(msgspec.Struct, frozen=True):
@@ -418,4 +420,5 @@ def _read_wait(wait: types_pb2.WaitInfo) -> Wait:
         pending_children=wait.pending_children,
         holder_state=state_of(wait.holder_state) if wait.holder_state else None,
         checkpoints=list(map(read_checkpoint, wait.checkpoints)),
+        steps=list(wait.steps),
     )

@@ -59,6 +59,17 @@ async def test_failed_job_is_found_retried_and_completes_without_a_reload(site, 
     assert await page.evaluate("window.sameDocument")
 
 
+async def test_step_is_approved_and_the_drawing_follows_without_a_reload(site, page):
+    await sign_in(page, f"/flows/{await site.add_graph()}")
+    await shows(page, "#graph", "Awaiting signal")
+    await press(page, "Approve")
+    await press(page, "Approve step")
+    await expect(page.locator("#graph a.queued rect")).to_be_visible()
+    await site.work("sales")
+    await shows(page, "#page-header", "Completed")
+    await expect(page.locator("#steps rect")).to_have_count(5)
+
+
 async def test_halted_group_is_unblocked_in_order(site, page):
     failed = await site.halt_group("billing", "customer-7")
     await sign_in(page)

@@ -9,12 +9,21 @@ from anvilmq_broker.domain.messages.demand import GetDemand
 from anvilmq_broker.domain.messages.flows import AddFlows, FlowKey, RetryFlow
 from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunStep
+from anvilmq_broker.domain.messages.maintenance import Trim
+from anvilmq_broker.domain.messages.schedulers import (
+    FlowTarget,
+    GetScheduler,
+    SchedulerSpec,
+    TriggerScheduler,
+    UpsertScheduler,
+)
+from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, State, WaitReason
 from anvilmq_broker.store import protocol
 from tests.support import bundles, trees
 from tests.support.bulk_actions import run_bulk
-from tests.support.graphs import add_graph, compiled_nodes, run_pending_steps, step
+from tests.support.graphs import add_graph, compiled_nodes, run_pending_steps, step, template_nodes
 from tests.support.rules import rule
 
 pytestmark = pytest.mark.usefixtures("consistent_store")
@@ -300,6 +309,23 @@ def test_retention_keeps_results_until_the_flow_completes(store, clock):
     assert "other jobs of its flow have been removed" in store.send(RetryJob(graph["b"])).message
     store.send(DeleteJob(graph.ref))
     assert store.rows()["graph_steps"] == store.rows()["graph_dependencies"] == []
+
+
+def test_a_retention_count_does_not_remove_a_result_that_a_step_needs(store):
+    graph = add_graph(store, step("a", job={"policy": {"keep_completed": 0}}), step("b", "a", signal=0))
+    graph.complete("a")
+    store.send(Trim([], [graph["a"].number]))
+    assert graph.states()["a"] == "completed"
+
+
+def test_a_scheduler_reports_the_queue_in_which_the_items_of_its_run_wait(store):
+    nodes = template_nodes(step("list"), step("each", for_each="$(steps.list.result)", job={"queue": "items"}))
+    store.send(UpsertTemplate("t", TemplateSpec(nodes)))
+    store.send(UpsertScheduler("s", SchedulerSpec(every_ms=60_000, flow=FlowTarget("t"))))
+    store.send(TriggerScheduler("s"))
+    store.add(*[bundles.new_job("other")] * 300)
+    store.settle_one(bundles.complete(store.start(), b"[1]"))
+    assert store.query(GetScheduler("s")).scheduler.health.waiting_queues == ("items",)
 
 
 def test_only_the_failed_job_gets_a_dead_letter(store):

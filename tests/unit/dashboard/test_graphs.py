@@ -21,12 +21,12 @@ async def test_a_step_can_be_approved_and_the_flow_retried_from_another(site):
     text = text_of(page)
     assert all(part in text for part in ("publish ← list, repair, approve", "Skipped", "3/3 items", "Awaiting signal"))
     assert page.text.count('class="arrow"') == 7
+    assert "/actions/retry-flow" not in page.text, "only an optional step has failed"
 
     await confirm(site, await post(site, action(page, "approve-step")))
     await site.work("sales")
     page = await site.http.get(f"/flows/{flow_id}")
     assert "Awaiting signal" not in text_of(page)
-    assert "/actions/retry-flow" not in page.text
 
     await confirm(site, await post(site, action(page, "retry-step")))
     assert [job.name for job in await site.claim("sales")] == ["list"]

@@ -21,6 +21,7 @@ INVALID = [
     ([step("a", data=["$(steps.x.result)"])], "[0].job.data", "there is no step named 'x'"),
     ([step("a"), step("b", data="$(steps.a.output)")], "[1].job.data", "is not a valid reference"),
     ([step("a"), step("b", data="$(steps.a.result" + ".x" * 11 + ")")], "[1].job.data", "the limit is 10"),
+    ([step("a"), step("b", data="$(steps.a.result.\0)")], "[1].job.data", "is not a valid reference"),
     ([step("a", data="$(item)")], "[0].job.data", "'$(item)' is available only in the data of a step that loops"),
     ([step("a", for_each="$(item)")], "[0].for_each_json", "'$(item)' is available only"),
     ([step("a", for_each="text")], "[0].for_each_json", "must be an array"),

@@ -67,6 +67,8 @@ async def test_a_graph_passes_results_waits_for_approval_and_can_be_retried(jobs
     graph.step("alert", jobs.echo, "alert", depends_on=[publish], run_if="failed")
     async with testing.env(jobs.app) as env:
         flow = await jobs.app.add_flow(graph)
+        await env.advance("1m")
+        assert (await flow.why()).steps == ["approve", "publish", "alert"]
         await env.advance("2h")
         with pytest.raises(errors.JobFailed, match="step 'approve' failed: no signal arrived"):
             await flow.result()

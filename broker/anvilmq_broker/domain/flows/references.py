@@ -20,7 +20,7 @@ from anvilmq_broker.domain.messages.adding import NewJob
 MAX_FIELDS: Final = 10
 """Maximum number of fields in the path of a reference."""
 JSON_TYPES: Final = ("", "application/json")
-_REFERENCE: Final = re.compile(r"(?:steps\.(?P<step>[^.]+)\.result|item)(?P<path>(?:\.[^.]+)*)")
+_REFERENCE: Final = re.compile(r"(?:steps\.(?P<step>[^.]+)\.result|item)(?P<path>(?:\.[^.\x00-\x1f]+)*)")
 _INDEX: Final = re.compile(r"0|[1-9][0-9]{0,8}")
 _Members = dict[str, msgspec.Raw] | list[msgspec.Raw]
 _decode_members: Final = msgspec.json.Decoder(_Members).decode

@@ -8,7 +8,7 @@ from anvilmq_broker.domain.messages.common import Value
 
 
 class StepKind(IntEnum):
-    """What a node of a graph does. The broker completes every kind except JOB. The values match the gRPC API."""
+    """The kind of a graph's node. The broker completes every kind except JOB. The values match the gRPC API."""
 
     JOB = 1
     FOR_EACH = 2

@@ -39,6 +39,9 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
     waiting: defaultdict[str, set[str]] = defaultdict(set)
     for name, queue in db.run_rows("last_run_waiting_queues", rows, now_ms, _MAX_NODES):
         waiting[name].add(queue)
+    for name, queue in db.run_rows("last_run_waiting_items", rows, now_ms):
+        if queue is not None:
+            waiting[name].add(queue)
     return {
         name: RunHealth(result, message, success_ms, failures, tuple(sorted(waiting[name])))
         for name, result, message, success_ms, failures in db.run_rows("get_scheduler_results", rows)

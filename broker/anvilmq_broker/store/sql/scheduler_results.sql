@@ -28,6 +28,17 @@ CROSS JOIN jobs AS j ON j.id >= s.last_job_id AND j.id <= s.last_job_id + s.last
 CROSS JOIN queues AS q ON q.id = j.queue_id + 0
 WHERE j.scheduler = s.name AND j.state + 0 <= DELAYED AND j.run_at <= :now_ms;
 
+-- name: last_run_waiting_items
+-- Find the queue of one due item or child of a step in each scheduler's last run. Their IDs do not follow the root's.
+-- params: now_ms int
+-- rows: name text
+SELECT s.name, (
+    SELECT q.name FROM graph_steps AS g CROSS JOIN edges AS e ON e.parent_id = g.job_id
+    CROSS JOIN jobs AS j ON j.id = e.child_id CROSS JOIN queues AS q ON q.id = j.queue_id + 0
+    WHERE g.flow_id = s.last_job_id AND g.job_id <> g.flow_id AND e.held = 1 AND j.state + 0 <= DELAYED
+    AND j.run_at <= :now_ms LIMIT 1
+) FROM rows CROSS JOIN schedulers AS s ON s.name = :name;
+
 -- name: open_run_queues
 -- List these schedulers' queued and active jobs, together with the queues that each scheduler now uses.
 -- The last column is 0 unless the job was merged into its flow later.

@@ -29,14 +29,14 @@ from anvilmq_broker.store.rows.graph_rows import BYTES_PER_UNIT
 from anvilmq_broker.store.transaction import Transaction
 
 _MIN_UNITS: Final = 100
-"""What a wave can spend on results and items, even if loading its nodes used up the budget."""
+"""The least budget that a wave gets for results and items, even if loading its nodes used up the budget."""
 _NEW_ITEMS_PER_UNIT: Final = 4
 
 Sources = Mapping[str, Source]
 
 
 class Task(NamedTuple):
-    """What to do with a node.
+    """The work to do for one node.
 
     Attributes:
         act: Receives the results of `inputs` by name, and can raise SubstitutionError to fail the node.
