@@ -347,6 +347,9 @@ def group_workload(store: StoreDriver) -> Iterator[str]:
     store.send(bundles.configure("grouped", ordering_delay_ms=0))
     yield "count jobs in an ordering delay"
 
+    assert store.query(GetQueue("grouped", count_prioritized=True)).queues[0].prioritized == 0
+    yield "count prioritized jobs"
+
 
 def flow_workload(store: StoreDriver) -> Iterator[str]:
     at: dict[str, Any] = {"queue": "flows"}
