@@ -7,6 +7,7 @@ import pytest
 
 from anvilmq import Job
 from tests.e2e.kubernetes import pools
+from tests.e2e.kubernetes.resources import resource
 from tests.e2e.kubernetes.test_plugin import anvilmq, run
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import examples
@@ -45,7 +46,20 @@ def backfill(kubectl, scheduler):
     run(kubectl, "schedule backfill nightly-sales --from 2025-10-23 --to 2025-10-30 --parallel 4 --yes")
 
 
-async def test_example_runs_on_schedule_is_approved_and_is_backfilled(kubectl):
+def follow_a_flow_run(kubectl):
+    steps = [
+        {"name": "never", "dependsOn": ["go"], "runIf": "Failed", "forEach": [1], "job": {"queue": "q", "name": "n"}},
+        {"name": "go", "signal": {}},
+    ]
+    flow_run = resource("FlowRun", "once", {"templateRef": {"name": "small"}})
+    kubectl.apply(resource("FlowTemplate", "small", {"steps": steps}), flow_run)
+    kubectl.wait("--for=jsonpath={.status.steps[0].state}=AwaitingSignal", "flowrun/once")
+    anvilmq(kubectl, f"flow approve {kubectl.get('flowrun/once')['status']['flowId']}")
+    kubectl.wait("--for=condition=Succeeded", "flowrun/once")
+    assert [step["state"] for step in kubectl.get("flowrun/once")["status"]["steps"]] == ["Succeeded", "Skipped"]
+
+
+def test_example_runs_on_schedule_is_approved_and_is_backfilled(kubectl):
     template, scheduler, pool = manifests()
     kubectl.apply(template, pool, scheduler | {"spec": scheduler["spec"] | {"schedule": "* * * * * *", "limit": 1}})
     converted, published = [], []
@@ -60,8 +74,12 @@ async def test_example_runs_on_schedule_is_approved_and_is_backfilled(kubectl):
         async def publish(job: Job, _args: None) -> None:
             published.append(f"{job.tick_at:%Y-%m-%dT%H:%M}")
 
-        async with app.worker(queues=["python"]):
-            await asyncio.to_thread(approve_first_run, kubectl, published)
-            await asyncio.to_thread(backfill, kubectl, scheduler)
+        async def work():
+            async with app.worker(queues=["python"]):
+                await asyncio.to_thread(approve_first_run, kubectl, published)
+                await asyncio.to_thread(backfill, kubectl, scheduler)
+
+        asyncio.run(work())
+    follow_a_flow_run(kubectl)
     assert sorted(published[1:]) == TICKS
     assert sorted(converted[2:]) == [f"{tick[:10]}-{region}.csv" for tick in TICKS for region in ("eu", "us")]

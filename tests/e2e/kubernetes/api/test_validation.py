@@ -11,6 +11,7 @@ from tests.e2e.kubernetes.resources import (
     job,
     queue,
     reference,
+    resource,
     run,
     scheduler,
     template,
@@ -18,6 +19,13 @@ from tests.e2e.kubernetes.resources import (
 from tools.cluster.kubectl import Kubectl, Object
 
 ROOT = {"name": "root"}
+STEP = {"name": "a", "job": {"queue": "q", "name": "n"}}
+
+
+def graph(*steps, **spec):
+    return resource("FlowTemplate", "example", {"steps": list(steps), **spec})
+
+
 FLOW = {"templateRef": {"name": "example"}}
 S3, CLAIM, RESTORE = {"url": "s3://b/shop"}, {"claimName": "anvilmq-backups"}, {"restoreFrom": "latest"}
 LONGEST_NAME = "n" * 63
@@ -63,6 +71,9 @@ VALID: dict[str, Object] = {
     "a backoff": job(backoff={"type": "Fixed", "delaySeconds": 0, "jitterPercent": 100}),
     "one node": template(ROOT),
     "a child after its parent": template(ROOT, {"name": "a", "parent": "root", "onFailure": "FailParent"}),
+    "256 steps": graph(*({**STEP, "name": f"s{n}"} for n in range(256))),
+    "a loop over a reference": graph(STEP, {**STEP, "name": "b", "forEach": "$(steps.a.result)"}),
+    "a condition": graph(STEP, {"name": "b", "signal": {}, "when": {"value": "$(steps.a.result)", "in": [1, None]}}),
     "128 nodes": template(ROOT, *({"name": f"n{n}", "parent": "root"} for n in range(127))),
     "a parameter's null default": template(ROOT, params=[{"name": "p", "type": "Object", "default": None}]),
     "a run": run(params={"a": 1, "b": None, "c": {"d": []}}),
@@ -125,6 +136,11 @@ INVALID: dict[str, tuple[Object, str]] = {
     "a priority too high": (job(priority=2097152), "spec.jobTemplate.priority"),
     "no attempts": (job(maxAttempts=0), "spec.jobTemplate.maxAttempts"),
     "a queue that starts with a dot": (job(queue=".x"), "spec.jobTemplate.queue"),
+    "steps and nodes": (graph(STEP, nodes=[STEP]), "exactly one of nodes and steps"),
+    "neither steps nor nodes": (resource("FlowTemplate", "example", {}), "exactly one of nodes and steps"),
+    "a step with a job and a signal": (graph({**STEP, "signal": {}}), "exactly one of job and signal"),
+    "only signal steps": (graph({"name": "a", "signal": {}}), "at least one step with a job"),
+    "a dot in a step's name": (graph({**STEP, "name": "a.b"}), "spec.steps[0].name"),
     "two roots": (template(ROOT, {"name": "b"}), "exactly one node has no parent"),
     "no root": (template({"name": "a", "parent": "a"}), "exactly one node has no parent"),
     "onFailure at the root": (template({"name": "root", "onFailure": "Ignore"}), "the root has none"),
