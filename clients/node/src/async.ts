@@ -24,6 +24,10 @@ export class Deferred<T = void> {
 export class Operations {
   readonly #pending = new Set<Promise<unknown>>();
 
+  get size(): number {
+    return this.#pending.size;
+  }
+
   track<T>(operation: Promise<T>): Promise<T> {
     this.#pending.add(operation);
     return operation.finally(() => this.#pending.delete(operation));

@@ -14,6 +14,7 @@ export type { GraphRun } from "./graphs/run";
 export { Job, type JobState } from "./job";
 export type { BackoffOptions, DeduplicationOptions, JobsOptions, KeepJobs } from "./job-options";
 export type { JobProgress, RetryOptions } from "./jobs/base";
+export type { SignalWaitOptions } from "./jobs/durable";
 export type { FlowQuery } from "./jobs/flows";
 export type { FlowJob, FlowJobOptions } from "./producer/flow-nodes";
 export type { JobScheduler, JobTemplate, RepeatOptions } from "./producer/schedulers";

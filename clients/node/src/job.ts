@@ -32,7 +32,7 @@ export function toStateName(state: api.JobState | undefined): JobState | undefin
   return STATE_NAMES.find((name) => STATES[name] === state);
 }
 
-const checkRetry = shape<RetryOptions>({ resetAttemptsMade: boolean });
+const checkRetry = shape<RetryOptions>({ resetAttemptsMade: boolean, restart: boolean });
 
 /** A snapshot of a job. Call `Queue.getJob` for its current values. */
 export class Job<Data = Untyped, Result = Untyped, Name extends string = string> extends JobBase<Data, Result, Name> {
@@ -92,7 +92,8 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
   async retry(state?: FinishedState, options: RetryOptions = {}): Promise<void> {
     if (state !== undefined) checkFinishedState(state, "state");
     checkRetry(options, "options");
-    await this.requeue({ ifState: state && STATES[state], resetAttempts: options.resetAttemptsMade });
+    const { resetAttemptsMade: resetAttempts, restart } = options;
+    await this.requeue({ ifState: state && STATES[state], resetAttempts, restart });
   }
 
   /** Completes a job that came from `worker.getNextJob`. */

@@ -2,7 +2,7 @@
 import type { JobsOptions } from "./job-options";
 
 export type { BackoffOptions, DeduplicationOptions } from "../job-options";
-export type { FinishedState as FinishedStatus, JobProgress } from "../jobs/base";
+export type { FinishedState as FinishedStatus, JobProgress, RetryOptions } from "../jobs/base";
 export type { FlowQuery as NodeOpts } from "../jobs/flows";
 export type { Metrics } from "../queues/getters";
 export type { ConnectionOptions, ConnectionOptions as RedisOptions, QueueBaseOptions } from "./client";
@@ -29,7 +29,7 @@ export {
   type FlowProducerOptions,
   type JobNode,
 } from "./flow-producer";
-export { Job, type Job as MinimalJob, type JobJson, type JobState, type ParentKeys, type RetryOptions } from "./job";
+export { Job, type Job as MinimalJob, type JobJson, type JobState, type ParentKeys } from "./job";
 export type { JobsOptions, KeepJobs, ParentOptions } from "./job-options";
 export { type JobType, Queue, type QueueListener, type QueueMeta, type QueueOptions } from "./queue";
 export { QueueEvents, type QueueEventsListener, type QueueEventsOptions } from "./queue-events";

@@ -11,6 +11,7 @@ import {
   type JobFields,
   type JobOwner,
   type JobProgress,
+  type RetryOptions,
 } from "../jobs/base";
 import { isFinished } from "../jobs/lookup";
 import { MAX_STORED_LINES } from "../jobs/reporter";
@@ -34,10 +35,6 @@ import type { Queue } from "./queue";
 import type { QueueEvents } from "./queue-events";
 
 export type JobState = FinishedState | "active" | "delayed" | "prioritized" | "waiting" | "waiting-children";
-
-export interface RetryOptions {
-  resetAttemptsMade?: boolean;
-}
 
 export interface ParentKeys {
   id?: string;
@@ -89,7 +86,7 @@ interface Stored {
 /** How long an event can take to arrive after its job has been removed. */
 const EVENT_GRACE_MS = 1000;
 const checkRetry = shape<RetryOptions>(
-  { resetAttemptsMade: boolean },
+  { resetAttemptsMade: boolean, restart: boolean },
   { hints: { resetAttemptsStarted: "The number of starts cannot be reset. Use resetAttemptsMade" } },
 );
 
@@ -230,10 +227,10 @@ export class Job<
   async retry(state: FinishedState = "failed", options: RetryOptions = {}): Promise<void> {
     checkFinishedState(state, "state");
     checkRetry(options, "options");
-    const resetAttempts = options.resetAttemptsMade;
+    const { resetAttemptsMade: resetAttempts, restart } = options;
     const isCancelled = state === "failed" && (await this.read(api.JobView.BASIC))?.state === STATES.cancelled;
     const ifState = STATES[isCancelled ? "cancelled" : state];
-    const request = { ifState, resetAttempts, keepAttempts: !resetAttempts, lifo: this.opts.lifo };
+    const request = { ifState, resetAttempts, restart, keepAttempts: !resetAttempts, lifo: this.opts.lifo };
     try {
       await retryDespiteDuplicate(this.connection, this.#queue.brokerName, this.deduplicationId, () =>
         this.requeue(request),

@@ -4,10 +4,12 @@ import { AnvilError, describeFailure, describeReason, ignoreNotFound } from "../
 import * as api from "../generated/api";
 import { JOB_FIELDS, type JobsOptions, toDelay } from "../job-options";
 import { decodeLeniently, decodePayload, encodePayload, toJson, type Untyped } from "../payloads";
+import type { FlowJob } from "../producer/flow-nodes";
 import type { Init } from "../transport/codec";
 import type { Connection } from "../transport/connection";
 import { boolean, check, delayMs, oneOf, shape } from "../validation";
 import { type Attempt, claimedAttempts } from "../worker/attempt";
+import { checkCheckpointName, Replay, type SignalWaitOptions } from "./durable";
 import { isFinished, readJob } from "./lookup";
 import { Reporter } from "./reporter";
 
@@ -19,6 +21,8 @@ export type JobFields = Init<api.Job & api.Delivery & api.JobSpec>;
 export interface RetryOptions {
   /** Give the job all of its attempts again. */
   resetAttemptsMade?: boolean;
+  /** Delete the job's saved steps, signals and called jobs, so that it starts afresh. */
+  restart?: boolean;
 }
 
 /** The queue, worker or flow producer that created a job object. */
@@ -65,6 +69,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   readonly #queue: string;
   readonly #attempt: Attempt | undefined;
   #reporter: Reporter | undefined;
+  #replay: Replay | undefined;
 
   constructor(owner: JobOwner, brokerId: string, fields: JobFields, attempt?: Attempt) {
     this.#owner = owner;
@@ -148,6 +153,42 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     return Object.fromEntries(
       children.map((child) => [this.childKey(child), decodePayload(child.value, child.valueContentType) as Value]),
     );
+  }
+
+  /**
+   * Calls `run` and saves its result as JSON, or returns the result that an earlier run of the processor saved.
+   *
+   * @param name A name that is unique within the job. In a loop, include the index.
+   */
+  async step<Value>(name: string, run: () => Value): Promise<Awaited<Value>> {
+    return (await this.#durable("step").step(name, run)) as Awaited<Value>;
+  }
+
+  /** Suspends the job for `duration` milliseconds. The processor then runs again from the top, and this call returns. */
+  async sleep(name: string, duration: number): Promise<void> {
+    await this.#durable("sleep").sleep(name, duration);
+  }
+
+  /** Suspends the job until it has received the signal. Returns the signal's value, or null after the timeout. */
+  async waitForSignal<Value = Untyped>(signal: string, options: SignalWaitOptions = {}): Promise<Value | null> {
+    return (await this.#durable("waitForSignal").waitForSignal(signal, options)) as Value | null;
+  }
+
+  /**
+   * Adds a child job once, suspends this job until the child has finished, and returns the child's result.
+   *
+   * @throws AnvilError with the reason JOB_FAILED or JOB_CANCELLED.
+   */
+  async call<Value = Untyped>(name: string, job: FlowJob): Promise<Value> {
+    return (await this.#durable("call").call(name, job)) as Value;
+  }
+
+  /** Stores a signal for `waitForSignal`. `late` is true if the job had already stopped waiting because of a timeout. */
+  async sendSignal(name: string, value: unknown = true): Promise<{ late: boolean }> {
+    checkCheckpointName(name, "name");
+    const request = { jobId: this.brokerId, name, value: encodePayload(value, "value") };
+    await this.connection.require("durable_handlers");
+    return { late: (await this.connection.call("SignalJob", request)).late };
   }
 
   async updateData(data: Data): Promise<void> {
@@ -307,6 +348,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   /** Runs a finished job again. The request is not resent, because that could run the job twice. */
   protected async requeue(request: Init<api.RetryJobRequest>): Promise<void> {
     if (request.ifState) await this.connection.require("job_controls");
+    if (request.restart) await this.connection.require("durable_handlers");
     await this.connection.callOnce("RetryJob", { ...request, jobId: this.brokerId });
     if (request.resetAttempts) this.attemptsMade = 0;
   }
@@ -319,6 +361,14 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
       ? `Lock mismatch for job ${this.id}. Pass the token that the job was claimed with.`
       : `Missing lock for job ${this.id}. Only the process that is running a job can move it.`;
     throw new AnvilError({ code: status.FAILED_PRECONDITION, reason: "LEASE_LOST", message });
+  }
+
+  #durable(method: string): Replay {
+    // A branch that outlives a suspension still has its replay, which starts nothing more.
+    if (this.#replay) return this.#replay;
+    if (!this.#attempt?.onSuspend) throw new TypeError(`job.${method} is available only inside a worker's processor`);
+    this.#replay = new Replay(this.connection, this.#attempt);
+    return this.#replay;
   }
 
   #heldAttempt(): Attempt | undefined {

@@ -56,7 +56,7 @@ export function withParent(job: Spec, options: JobsOptions, path: string, node?:
   return { job, children: [], size: estimateSize(job), ...node, key, onFailure, parent: options.parent };
 }
 
-function toNode(flow: FlowJob, path: string, defaultPrefix: string | undefined): FlowNode {
+export function toNode(flow: FlowJob, path: string, defaultPrefix?: string): FlowNode {
   checkNode(flow, path);
   const job = toSpec(toBrokerName(flow.queueName, flow.prefix ?? defaultPrefix), flow.name, flow.data, flow.opts ?? {});
   const children =

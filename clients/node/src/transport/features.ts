@@ -7,6 +7,7 @@ import type { Init } from "./codec";
 const FEATURES = {
   custom_ids: "jobId",
   dead_letters: "a dead-letter setting",
+  durable_handlers: "a durable handler",
   graphs: "a graph",
   job_controls: "this call",
   parent_ids: "the parent option",

@@ -71,6 +71,8 @@ export class Attempt implements Sized {
   error: Error | undefined;
   interruption: AnvilError | undefined;
   reporter: { pending: Promise<void> | undefined } | undefined;
+  /** Ends the run of a processor that must wait. It is set while a worker's processor is running. */
+  onSuspend: ((waits: Init<api.Wait>[]) => void) | undefined;
   #controller: AbortController | undefined;
 
   constructor(
@@ -106,6 +108,22 @@ export class Attempt implements Sized {
   interrupt(reason: string, message: string): void {
     this.interruption ??= new AnvilError({ code: status.ABORTED, reason, message: message || reason });
     this.#controller?.abort(this.interruption);
+  }
+
+  /** Calls a processor, and resolves to its result, or to undefined as soon as it has suspended the job. */
+  run(processor: () => unknown): Promise<unknown> {
+    return new Promise((resolve, reject) => {
+      this.onSuspend = (waits) => {
+        if (!this.settlement) this.#record(api.SettleOutcome.SUSPEND, { waits });
+        this.size += waits.length * OVERHEAD_BYTES * 2;
+        resolve(undefined);
+      };
+      Promise.resolve(processor()).then(resolve, reject);
+    });
+  }
+
+  get isSuspended(): boolean {
+    return this.settlement?.outcome === api.SettleOutcome.SUSPEND;
   }
 
   /** Records a result. An unusable result fails the job permanently, because a retry would repeat its side effects. */

@@ -274,17 +274,19 @@ export abstract class WorkerBase<
         if (this.#forced) break;
         const job = this.#activate(attempt);
         const signal = processor.length > 2 ? attempt.signal : undefined;
-        result = await processor(job, attempt.token, signal as AbortSignal);
+        result = await attempt.run(processor.bind(undefined, job, attempt.token, signal as AbortSignal));
         job.returnvalue = result;
       } catch (thrown) {
         failure = { thrown };
       }
+      attempt.onSuspend = undefined;
       // An outcome ends the lease, so progress and log lines go first.
       if (attempt.reporter?.pending) await attempt.reporter.pending;
       if (this.#forced) break;
       if (attempt.moved && (await attempt.moved)) this.#session.held.delete(attempt.leaseToken);
-      else if (!failure) attempt.complete(result);
-      else if (!(await attempt.recordThrown(failure.thrown))) this.#session.held.delete(attempt.leaseToken);
+      else if (failure) {
+        if (!(await attempt.recordThrown(failure.thrown))) this.#session.held.delete(attempt.leaseToken);
+      } else if (!attempt.isSuspended) attempt.complete(result);
       if (this.#forced && attempt.interruption) break;
       now = performance.now();
       this.#prefetch.recordRun(now - startedAt);
@@ -339,6 +341,7 @@ export abstract class WorkerBase<
       if (attempt.interruption) this.onInterrupted(job, attempt.interruption);
       return;
     }
+    if (attempt.isSuspended) return;
     job.recordOutcome(attempt, state);
     if (attempt.error) notify(this, "failed", job, attempt.error, "active");
     else notify(this, "completed", job, job.returnvalue, "active");

@@ -248,10 +248,11 @@ export class Session {
   }
 
   #onRejected(attempt: Attempt, error: api.ItemError): void {
+    const isResult = attempt.settlement?.outcome === api.SettleOutcome.COMPLETE;
     if (error.retryAfterMs) {
       setTimeout(() => this.settle(attempt), error.retryAfterMs).unref();
-    } else if (error.reason !== "LEASE_LOST" && attempt.settlement?.outcome === api.SettleOutcome.COMPLETE) {
-      // The lease is still valid, so record why the result was rejected instead of letting the job stall.
+    } else if (error.reason !== "LEASE_LOST" && (isResult || attempt.isSuspended)) {
+      // The lease is still valid, so record why the outcome was rejected instead of letting the job stall.
       attempt.fail(
         new AnvilError({ ...error, message: error.message.replace(/settle again.*/, "return a reference") }),
         NO_RETRY,

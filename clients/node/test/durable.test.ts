@@ -1,0 +1,134 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { type AnvilError, type Job, Worker } from "@anvilmq/client";
+import { closeAfter, range, setup, until } from "./support";
+
+const HOUR = 3_600_000;
+
+test("a retry resumes after the saved steps, and a restart runs them again", async (t) => {
+  const { queue, work } = setup(t);
+  const ran: string[] = [];
+  const seen: unknown[] = [];
+  work(async (job) => {
+    seen.push(await job.step("first", () => ran.push("first") && { at: new Date(0) }));
+    return job.step("second", async () => {
+      if (ran.push("second") === 2) throw new Error("declined");
+    });
+  });
+  const job = await queue.add("order", {}, { attempts: 2, backoff: 1 });
+
+  assert.equal(await job.waitUntilFinished(), null);
+  assert.deepEqual(ran, ["first", "second", "second"]);
+  assert.deepEqual(seen, Array(2).fill({ at: "1970-01-01T00:00:00.000Z" }));
+
+  await job.retry("completed", { restart: true });
+  await job.waitUntilFinished();
+  assert.deepEqual(ran.slice(3), ["first", "second"]);
+});
+
+test("a sleeping job frees its slot, uses no attempt and triggers no catch block", async (t) => {
+  const { queue, work } = setup(t);
+  const events: string[] = [];
+  const worker = work(async (job) => {
+    if (job.name === "sleeper") await job.sleep("nap", HOUR).catch(() => events.push("caught"));
+    return job.attemptsMade;
+  });
+  worker.on("completed", ({ name }) => events.push(name)).on("failed", () => events.push("failed"));
+  const sleeper = await queue.add("sleeper", {}, { attempts: 1 });
+  await (await queue.add("other", {})).waitUntilFinished();
+  await until(() => sleeper.isDelayed());
+
+  await sleeper.promote();
+
+  assert.equal(await sleeper.waitUntilFinished(), 0);
+  await until(() => events.length === 2);
+  assert.deepEqual(events, ["other", "sleeper"]);
+});
+
+test("a suspension waits for the steps of other branches", async (t) => {
+  const { queue, work } = setup(t);
+  const ran: number[] = [];
+  async function branch(job: Job) {
+    for (const index of range(3)) await job.step(`step-${index}`, () => sleep(30).then(() => ran.push(index)));
+  }
+  work((job) => Promise.all([job.sleep("nap", 1), branch(job)]));
+
+  await (await queue.add("job", {})).waitUntilFinished();
+
+  assert.deepEqual(ran, [0, 1, 2]);
+});
+
+test("signals arrive before or during the wait, and a late one is reported", async (t) => {
+  const { queue, work } = setup(t);
+  const job = await queue.add("job", {}, { jobId: "order-17" });
+  assert.deepEqual(await job.sendSignal("early"), { late: false });
+  let timedOut = false;
+  work(async (job) => {
+    const values = [await job.waitForSignal("early"), await job.waitForSignal("missed", { timeout: 1 })];
+    timedOut = true;
+    return [...values, await job.waitForSignal("approve", { timeout: HOUR })];
+  });
+  await until(async () => timedOut && (await job.isDelayed()));
+
+  assert.deepEqual(await job.sendSignal("missed"), { late: true });
+  await (await queue.getJob("order-17"))?.sendSignal("approve", { by: "ops" });
+
+  assert.deepEqual(await job.waitUntilFinished(), [true, null, { by: "ops" }]);
+});
+
+test("a call returns its child's result or throws its failure, and adds the child once", async (t) => {
+  const { queue, queueName, work } = setup(t);
+  const children: number[] = [];
+  work(async (job) => {
+    if (job.name === "child") {
+      children.push(job.data);
+      if (job.data < 0) throw new Error("negative");
+      return job.data * 2;
+    }
+    const call = (data: number) => job.call(`call ${data}`, { name: "child", queueName, data, opts: { attempts: 1 } });
+    const doubled = await Promise.all([call(1), call(2)]);
+    return [doubled, await call(-1).catch(({ reason, message }: AnvilError) => [reason, message])];
+  });
+
+  const result = await (await queue.add("parent", {})).waitUntilFinished();
+
+  assert.deepEqual(result, [
+    [2, 4],
+    ["JOB_FAILED", 'call "call -1": negative'],
+  ]);
+  assert.deepEqual(children.sort(), [-1, 1, 2]);
+});
+
+const MISTAKES: [(job: Job) => unknown, RegExp][] = [
+  [(job) => job.step("", () => 1), /^name: must be printable text of 1 to 128 bytes/],
+  [(job) => job.step("a", Promise.resolve() as never), /second argument of step "a": must be a function/],
+  [(job) => job.step("a", () => 1).then(() => job.sleep("a", 1)), /"a" has already been used/],
+  [(job) => job.step("a", () => 1n), /result of step "a": must be serializable as JSON/],
+  [(job) => job.step("a", () => "x".repeat(300_000)), /Store it elsewhere/],
+  [(job) => Promise.all(range(3).map((index) => job.step(`${index}`, () => "x".repeat(200_000)))), /limit|at most/],
+  [(job) => Promise.all(range(1001).map((index) => job.sleep(`${index}`, 1))), /1,?000/],
+  [(job) => job.step("a", () => job.sleep("b", 1)), /"b" cannot suspend the job inside step "a"/],
+  [(job) => job.sleep("a", "7d" as never), /^duration: must be/],
+  [(job) => job.waitForSignal("a", { timeot: 1 } as never), /timeot/],
+  [(job) => job.call("a", { name: "child" } as never), /job\.queueName/],
+];
+
+test("a mistake that every attempt would repeat fails the job immediately", async (t) => {
+  const { queue, work } = setup(t);
+  work((job) => MISTAKES[job.data]?.[0](job));
+  for (const [index, [, message]] of MISTAKES.entries()) {
+    const job = await queue.add("job", index, { attempts: 5, backoff: HOUR });
+    await assert.rejects(job.waitUntilFinished({ timeout: 20_000 }), { reason: "JOB_FAILED", message });
+  }
+});
+
+test("the calls need a processor", async (t) => {
+  const { queue, queueName } = setup(t);
+  const added = await queue.add("job", {});
+  const claimed = await closeAfter(t, new Worker(queueName, null)).getNextJob("token");
+
+  for (const job of [added, claimed as Job]) {
+    await assert.rejects(job.sleep("nap", 1), /job\.sleep is available only inside a worker's processor/);
+  }
+});
