@@ -1,7 +1,19 @@
 import { BACKOFF_HEADER, type JobsOptions } from "../job-options";
 import type { Untyped } from "../payloads";
 import type { BaseOptions } from "../transport/settings";
-import { anything, callable, check, date, delayMs, duration, ignored, integer, shape, text } from "../validation";
+import {
+  anything,
+  type Check,
+  callable,
+  check,
+  date,
+  delayMs,
+  duration,
+  ignored,
+  integer,
+  shape,
+  text,
+} from "../validation";
 import type { ReservedJob } from "./job";
 import type { Queue } from "./queue";
 
@@ -87,12 +99,13 @@ const MAX_BACKOFF_MS = 30_000;
 
 const attempts = integer(0, 999);
 const count = integer(0, 100_000);
+const id: Check = (value, path) => text(typeof value === "number" ? String(value) : value, path);
 
 export const checkQueueOptions = shape<QueueOptions>(
   {
     namespace: text,
     connection: anything,
-    jobTimeoutMs: duration,
+    jobTimeoutMs: delayMs,
     maxAttempts: attempts,
     keepCompleted: count,
     keepFailed: count,
@@ -106,14 +119,14 @@ export const checkRepeat = shape({ every: integer(100, Number.MAX_SAFE_INTEGER),
 
 export const checkAddOptions = shape<AddOptions<unknown>>(
   {
-    groupId: text,
+    groupId: id,
     data: anything,
-    orderMs: duration,
+    orderMs: check("a number", Number.isFinite),
     maxAttempts: attempts,
     delay: delayMs,
     runAt: date,
     repeat: checkRepeat,
-    jobId: text,
+    jobId: id,
   },
   { required: ["groupId"] },
 );

@@ -1,5 +1,6 @@
 import { createHash } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
+import { escapeName } from "../bullmq/client";
 import { hasReason, ignoreNotFound } from "../errors";
 import * as api from "../generated/api";
 import { Job as ClientJob, type JobState, STATES, toStateName } from "../job";
@@ -7,6 +8,7 @@ import { BACKOFF_HEADER, type JobsOptions, toDelay } from "../job-options";
 import { findJob } from "../jobs/lookup";
 import type { Untyped } from "../payloads";
 import { Queue as ClientQueue } from "../queue";
+import { toBrokerName } from "../queues/names";
 import { delayMs, oneOf } from "../validation";
 import type { WorkerOptions as ClientWorkerOptions } from "../worker/options";
 import { Job, type ReservedJob, type Status, toReservedJob } from "./job";
@@ -28,6 +30,8 @@ const JOB_NAME = "groupmq";
 const POLL_MS = 50;
 const MIN_LEASE_MS = 1000;
 const MAX_LEASE_MS = 3_600_000;
+/** The end of the year 9999. */
+const MAX_ORDER_MS = 253_402_300_799_999;
 const checkCleanStatus = oneOf("completed", "failed", "delayed");
 
 /** A queue whose jobs run one at a time per group, in order. */
@@ -50,7 +54,7 @@ export class Queue<T = Untyped> {
     this.maxAttemptsDefault = options.maxAttempts ?? 3;
     this.orderingDelayMs = options.orderingDelayMs ?? 0;
     this.#options = options;
-    this.#client = new ClientQueue(options.namespace, { connection: options.connection });
+    this.#client = new ClientQueue(escapeName(toBrokerName(options.namespace)), { connection: options.connection });
   }
 
   /** The `redis` option. */
@@ -73,10 +77,12 @@ export class Queue<T = Untyped> {
   /** Adds a job, or with `repeat` a scheduler that adds it repeatedly. */
   async add(options: AddOptions<T>): Promise<Job<T>> {
     checkAddOptions(options, "options");
-    const { groupId, jobId, data, repeat } = options;
+    const { data, repeat } = options;
+    // JavaScript programs also pass numbers.
+    const [groupId, jobId] = [String(options.groupId), options.jobId?.toString()];
     const shared = { groupId, ...toRetryOptions(options.maxAttempts ?? this.maxAttemptsDefault) };
     if (repeat) return this.#addRepeating(data, shared, repeat);
-    const orderMs = Math.floor(options.orderMs ?? Date.now());
+    const orderMs = Math.min(Math.max(Math.floor(options.orderMs ?? Date.now()), 0), MAX_ORDER_MS);
     const delay = this.#delayOf(options, orderMs);
     const added = await this.#client.add(JOB_NAME, data, { ...shared, jobId, orderMs, delay });
     // An existing job with this ID can have other data.
@@ -306,6 +312,17 @@ export class Queue<T = Untyped> {
     return 0;
   }
 
+  /** Returns no jobs, because the broker detects stalls itself. */
+  async checkStalledJobs(_now?: number, _gracePeriod?: number, _maxStalledCount?: number): Promise<string[]> {
+    return [];
+  }
+
+  /** Does nothing, because the broker applies ordering delays itself. */
+  async startPromoter(): Promise<void> {}
+
+  /** Does nothing. */
+  async stopPromoter(): Promise<void> {}
+
   /** Waits for pending adds, and then disconnects. */
   async close(): Promise<void> {
     const quitRedis = this.redis?.quit?.()?.catch(() => this.redis.disconnect());
@@ -369,7 +386,7 @@ export class Queue<T = Untyped> {
   }
 
   #reserved(): Reservations<T> {
-    this.#reservations ??= new Reservations(this.rawNamespace, this.workerOptions);
+    this.#reservations ??= new Reservations(this.#client.brokerName, this.workerOptions);
     return this.#reservations;
   }
 }

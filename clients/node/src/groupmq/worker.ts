@@ -1,6 +1,6 @@
 import { EventEmitter } from "node:events";
 import type { Job as ClientJob } from "../job";
-import type { Untyped } from "../payloads";
+import { encodePayload, type Untyped } from "../payloads";
 import { duration } from "../validation";
 import { Worker as ClientWorker } from "../worker/worker";
 import { Job, type ReservedJob, toReservedJob } from "./job";
@@ -24,6 +24,8 @@ export interface WorkerEvents<T = Untyped> {
 
 type EventArguments<T> = { [Name in keyof WorkerEvents<T>]: Parameters<WorkerEvents<T>[Name]> };
 
+const MAX_RESULT_BYTES = 256 << 10;
+
 export interface CurrentJob<T> {
   job: ReservedJob<T>;
   processingTimeMs: number;
@@ -35,6 +37,7 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
   readonly #options: WorkerOptions<T>;
   readonly #client: ClientWorker<T>;
   readonly #running = new Map<ClientJob<T>, ReservedJob<T>>();
+  readonly #results = new WeakMap<ClientJob<T>, unknown>();
   readonly #stopped: Promise<void>;
   #started = 0;
   #lastStartAt = Date.now();
@@ -48,7 +51,7 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
     const maxAttempts = options.maxAttempts ?? queue.maxAttemptsDefault;
     this.name = options.name ?? queue.name;
     this.#options = options;
-    this.#client = new ClientWorker<T>(queue.rawNamespace, (job) => this.#process(job), {
+    this.#client = new ClientWorker<T>(queue.client.brokerName, (job) => this.#process(job), {
       ...queue.workerOptions,
       name: options.name,
       concurrency,
@@ -60,7 +63,7 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
     });
     this.#client
       .on("ready", () => this.#notify("ready"))
-      .on("completed", (job) => this.#notify("completed", new Job(queue, job, "completed")))
+      .on("completed", (job) => this.#onCompleted(job))
       .on("failed", (job) => this.#onFailed(job))
       .on("stalled", (id) => void this.#onStalled(id))
       .on("disconnected", (error) => this.#onDisconnected(error))
@@ -140,13 +143,20 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
     this.#started++;
     this.#lastStartAt = Date.now();
     try {
-      return await this.#options.handler(reserved);
+      const result = await this.#options.handler(reserved);
+      this.#results.set(job, result);
+      return isStorable(result) ? result : undefined;
     } catch (error) {
       this.#onError(error, reserved);
       throw error;
     } finally {
       this.#running.delete(job);
     }
+  }
+
+  #onCompleted(job: ClientJob<T>): void {
+    const source = { ...job, returnvalue: this.#results.get(job) };
+    this.#notify("completed", new Job(this.#options.queue, source, "completed"));
   }
 
   #onFailed(job: ClientJob<T>): void {
@@ -190,6 +200,15 @@ export function getWorkersStatus<T = Untyped>(workers: Worker<T>[]) {
   });
   const processing = statuses.filter(({ isProcessing }) => isProcessing).length;
   return { total: workers.length, processing, idle: workers.length - processing, workers: statuses };
+}
+
+/** GroupMQ completes a job whatever its handler returns, and handlers often return a value by accident. */
+function isStorable(result: unknown): boolean {
+  try {
+    return result === undefined || encodePayload(result, "result").length <= MAX_RESULT_BYTES;
+  } catch {
+    return false;
+  }
 }
 
 function describe({ job, processingTimeMs }: CurrentJob<unknown>) {

@@ -133,6 +133,14 @@ describe("Queue", { concurrency: 4 }, () => {
     await eventually(() => runs, 2);
   });
 
+  test("maintenance calls leave a waiting job alone", async (t) => {
+    const { queue } = setup(t);
+    await queue.add({ groupId: "a", data: 0 });
+    await queue.startPromoter();
+    await queue.stopPromoter();
+    assert.deepEqual([await queue.checkStalledJobs(Date.now(), 0, 1), await queue.getWaitingCount()], [[], 1]);
+  });
+
   test("a paused queue starts no jobs", async (t) => {
     const { queue } = setup(t);
     await queue.pause();

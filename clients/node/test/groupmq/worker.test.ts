@@ -27,6 +27,32 @@ describe("Worker", { concurrency: 4 }, () => {
     assert.deepEqual(seen, { a: ordered, b: ordered, c: ordered });
   });
 
+  test("unusual names, IDs and positions are accepted", async (t) => {
+    const { queue, work } = setup(t, { namespace: `{my events} ${Math.random()}` });
+    for (const [jobId, orderMs] of [
+      [3, Number.MAX_SAFE_INTEGER],
+      [2, 5.5],
+      [1, -1],
+    ]) {
+      await queue.add({ groupId: 7 as never, jobId: jobId as never, orderMs, data: undefined });
+    }
+    const seen: unknown[] = [];
+    work(({ id, groupId, data }) => seen.push([id, groupId, data]));
+    await eventually(
+      () => seen,
+      ["1", "2", "3"].map((id) => [id, "7", null]),
+    );
+  });
+
+  test("a result that cannot be stored does not fail the job", async (t) => {
+    const { queue, work } = setup(t);
+    const results = ["x".repeat(300_000), 5n];
+    const seen: unknown[] = [];
+    work(({ data }) => results[data]).on("completed", (job) => seen.push(job.returnvalue));
+    for (const data of [0, 1]) await queue.add({ groupId: "a", data });
+    await eventually(() => seen, results);
+  });
+
   test("an ordering delay lets a late job go first", async (t) => {
     const { queue, work } = setup(t, { orderingDelayMs: 300 });
     const seen: number[] = [];
