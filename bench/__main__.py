@@ -30,6 +30,7 @@ _BENCHMARKS = [
     "connections",
     "dashboard",
     "operator_scale",
+    "pools",
     "store_cost",
     "job_options",
     "recovery",

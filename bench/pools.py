@@ -1,0 +1,140 @@
+"""Compare pod handlers with native CronJobs and Jobs on the kind cluster (see docs/contributing/cluster.md).
+
+Each container prints the time at which it started. The native CronJob is due at the start of each minute, and the
+JobScheduler 30 seconds later, so that they do not compete. The benchmark also measures how fast a pool wakes from zero,
+and the memory of a runner whose pods each print a line every five seconds.
+"""
+
+from __future__ import annotations
+
+import argparse
+import re
+import secrets
+import time
+
+from kubernetes import client, config
+
+from anvilmq import Anvil
+from bench import report
+from tests.e2e.kubernetes import pools, resources
+from tests.e2e.kubernetes.waiting import wait_until
+from tools.cluster import chart, images, lifecycle, settings
+from tools.cluster.kubectl import Kubectl
+
+NAME = "pools"
+ABOUT = "Pod handlers beside native CronJobs and Jobs, waking from zero, and a runner's memory"
+
+_CLOCK = pools.container("date +%s.%N")
+_TEMPLATE = {"spec": {"containers": [_CLOCK], "restartPolicy": "Never"}}
+_SCHEDULER_SECOND = 30
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--pods", type=int, default=100, help="pods for the memory measurement (default 100)")
+
+
+def run(options: argparse.Namespace) -> list[report.Result]:
+    with lifecycle.running():
+        kubectl = chart.create_namespace(f"bench-{secrets.token_hex(4)}")
+        handlers = [
+            pools.pod_handler("clock", _CLOCK),
+            pools.pod_handler("chatter", pools.container("trap exit TERM; while date; do sleep 5; done")),
+        ]
+        try:
+            kubectl.apply(pools.pool("pods", handlers=handlers, concurrency=options.pods))
+            with pools.connected(kubectl) as app:
+                kubectl.wait("--for=condition=Ready", "workerpool/pods")
+                return [
+                    _start_latency(kubectl, app, options.runs),
+                    _wake(kubectl, app, options.runs),
+                    _memory(kubectl, app, options.pods),
+                ]
+        finally:
+            kubectl("delete", "namespace", kubectl.namespace, "--wait=false")
+
+
+def _start_latency(kubectl: Kubectl, app: Anvil, runs: int) -> report.Result:
+    native_jobs, added = _on_demand(kubectl, app, runs * 3)
+    cron_jobs, scheduled = _scheduled(kubectl, runs)
+    cases = []
+    for name, ours, native_name, native in (
+        ("JobScheduler", scheduled, "CronJob", cron_jobs),
+        ("added job", added, "Job", native_jobs),
+    ):
+        pairs = zip(ours, native, strict=True)
+        cases.append(report.Case(native_name, [{"seconds": seconds} for seconds in native]))
+        cases.append(report.Case(name, [{"seconds": one, "ratio": one / other} for one, other in pairs]))
+    columns = [report.Column("seconds", "seconds", 2), report.Column("ratio", "ratio to native", 2)]
+    return report.Result(NAME, "Time from due to container start", columns, cases)
+
+
+def _on_demand(kubectl: Kubectl, app: Anvil, runs: int) -> tuple[list[float], list[float]]:
+    """Alternate between creating a Job and adding a job. Both use a connection that is already open."""
+    native, ours = [], []
+    batch = client.BatchV1Api(config.new_client_from_config(str(settings.KUBECONFIG)))
+    for number in range(runs + 1):
+        name, began = f"native-{number}", time.time()
+        batch.create_namespaced_job(kubectl.namespace, {"metadata": {"name": name}, "spec": {"template": _TEMPLATE}})
+        time.sleep(5)  # Polling would compete with the pod's start.
+        kubectl.wait("--for=condition=Complete", f"job/{name}")
+        native.append(float(kubectl("logs", f"job/{name}")) - began)
+        began = time.time()
+        handle = app.ref("pods", "clock").add_sync(None)
+        time.sleep(5)
+        handle.result_sync(timeout=pools.WAIT)
+        ours.append(float(pools.log(app, handle)[-1]) - began)
+    return native[1:], ours[1:]
+
+
+def _scheduled(kubectl: Kubectl, runs: int) -> tuple[list[float], list[float]]:
+    spec = {"schedule": "* * * * *", "successfulJobsHistoryLimit": runs + 2}
+    spec["jobTemplate"] = {"spec": {"template": {"metadata": {"labels": {"cron": "native"}}, **_TEMPLATE}}}
+    job = {"queue": "pods", "name": "clock"}
+    kubectl.apply(
+        {"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "clock"}, "spec": spec},
+        resources.scheduler("clock", schedule=f"{_SCHEDULER_SECOND} * * * * *", jobTemplate=job),
+    )
+    native, ours = [], []
+    for _ in range(runs):
+        for samples, selector, second in (
+            (native, "cron=native", 0),
+            (ours, "anvilmq.io/scheduler-hash", _SCHEDULER_SECOND),
+        ):
+            due = time.time() + 60 - (time.time() - second) % 60
+            time.sleep(due + 20 - time.time())
+            samples.append(max(map(float, kubectl("logs", f"--selector={selector}").split())) - due)
+            assert samples[-1] > 0, "the pod did not start within 20 seconds"
+    kubectl("delete", "cronjob/clock", "jobscheduler/clock")
+    return native, ours
+
+
+def _wake(kubectl: Kubectl, app: Anvil, runs: int) -> report.Result:
+    command = ["anvilmq", "worker", "exec", "--queues=idle", "--", "date", "+%s.%N"]
+    replicas = {"min": 0, "max": 1, "scaleDownSeconds": 0}
+    kubectl.apply(pools.pool("idle", image=images.reference("worker"), command=command, replicas=replicas))
+    samples = []
+    for number in range(runs):
+        kubectl.wait_for_reason("workerpool/idle", "Idle")
+        wait_until(lambda: not pools.workers(kubectl, "idle"), "the pool is empty")
+        with kubectl.popen("get", "pods", "--selector=anvilmq.io/pool=idle", "--watch", "--output=name") as watch:
+            time.sleep(3 + 2 * number / runs)  # Spread the runs over the operator's polling interval.
+            began = time.time()
+            handle = app.ref("idle", "clock").add_sync(None)
+            watch.stdout.readline()
+            created_s = time.time() - began
+        samples.append({"created": created_s, "started": handle.result_sync(timeout=pools.WAIT) - began})
+    columns = [report.Column("created", "pod created, s", 1), report.Column("started", "job started, s", 1)]
+    return report.Result(NAME, "Waking from zero", columns, [report.Case("one added job", samples)])
+
+
+def _memory(kubectl: Kubectl, app: Anvil, count: int) -> report.Result:
+    def measure() -> list[dict[str, float]]:
+        status = kubectl.exec("deployment/anvilmq-pool-pods", "cat", "/proc/1/status").stdout
+        return [{key: int(value) / 1_024 for key, value in re.findall(r"(VmRSS|VmHWM):\s+(\d+)", status)}]
+
+    idle = measure()
+    for handle in [app.ref("pods", "chatter").add_sync(None) for _ in range(count)]:
+        wait_until(lambda handle=handle: sum("UTC" in line for line in pools.log(app, handle)) > 5, "a log", 900)
+    columns = [report.Column("VmRSS", "RSS, MiB"), report.Column("VmHWM", "peak RSS, MiB")]
+    cases = [report.Case("idle", idle), report.Case(f"{count} running pods", measure())]
+    return report.Result(NAME, "Memory of a runner", columns, cases)
