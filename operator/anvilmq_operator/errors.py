@@ -44,7 +44,9 @@ class KubeError(OperatorError):
     @property
     def is_transient(self) -> bool:
         """Whether the API server is unavailable or overloaded, so that the same request may succeed soon."""
-        return self.code in (0, 401, 408, 429) or (self.code >= 500 and not self.is_denied)
+        # Concurrent creations conflict with each other when they update a quota's usage.
+        is_quota_busy = self.reason == "Conflict" or "status unknown for quota" in self.message
+        return is_quota_busy or self.code in (0, 401, 408, 429) or (self.code >= 500 and not self.is_denied)
 
     @property
     def is_forbidden(self) -> bool:

@@ -10,6 +10,7 @@ from anvilmq import errors
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import observe
 from anvilmq_operator.controllers.context import DEMAND, Context
+from anvilmq_operator.controllers.workqueue import Backoff
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import drift, pods, pool_status, view
 from anvilmq_operator.plan.scaling import Demand, Scaler
@@ -33,7 +34,7 @@ class _State:
     Attributes:
         reading: The latest demand, or why it is unknown.
         replicas: The size that the latest reconciliation asked for.
-        valid_generation: The latest generation whose pod templates passed a dry run.
+        valid: The handlers whose pod templates have passed a dry run, by name.
         applied: For each kind, the manifest that was last applied and the object that resulted.
     """
 
@@ -42,7 +43,7 @@ class _State:
     scaler: Scaler
     replicas: int
     reading: Demand | Verdict | None = None
-    valid_generation: int = 0
+    valid: dict[str, Handler] = field(default_factory=dict)
     applied: dict[str, tuple[str, str]] = field(default_factory=dict)
 
     @property
@@ -60,6 +61,7 @@ class PoolController:
     def __init__(self, ctx: Context) -> None:
         self._ctx = ctx
         self._states: dict[model.Key, _State] = {}
+        self._backoff = Backoff()
 
     async def reconcile(self, key: model.Key) -> None:
         """Apply the pool's objects and update its status. Raises KubeError."""
@@ -67,6 +69,7 @@ class PoolController:
         resource = await observe.resource(ctx.kube, key)
         if resource is None or resource.deleting or resource.is_paused:
             self._states.pop(key, None)
+            self._backoff.forget(str(key))
             self._measure()
             if resource is None:
                 ctx.registry.forget(key)
@@ -76,13 +79,13 @@ class PoolController:
         ctx.remember(resource)
         deployment = await ctx.kube.find("Deployment", key.namespace, render.object_name(key.name))
         state = self._state(resource, deployment)
-        ctx.queue.add(model.Key(DEMAND, key.namespace, key.name), self._poll_s)
+        ctx.queue.add(model.Key(DEMAND, key.namespace, key.name), self._poll_s(state.spec))
         await self._read_demand(state)
         problem = state.reading if isinstance(state.reading, Verdict) else None
         waiting_for = ""
         try:
             deployment = await self._apply(resource, state, deployment)
-            problem = await self._check_templates(resource, state) or problem
+            problem = await self._check_templates(state) or problem
         except model.Malformed as error:
             problem = Verdict(Reason.INVALID_SPEC, str(error))
         except _NameConflict as error:
@@ -102,11 +105,10 @@ class PoolController:
         is_settled = (
             conditions.is_true(status, Condition.READY) and deployment and pool_status.is_rolled_out(deployment)
         )
-        name = f"{key.namespace}/{key.name}"
         if is_settled:
-            ctx.broker_backoff.forget(name)
+            self._backoff.forget(str(key))
         else:
-            ctx.queue.add(key, ctx.broker_backoff.next_s(name, ctx.settings.poll_seconds))
+            ctx.queue.add(key, self._backoff.next_s(str(key), ctx.settings.poll_seconds))
 
     async def poll(self, namespace: str, name: str) -> None:
         """Read a pool's demand, and queue the pool if it has changed. This makes no Kubernetes requests."""
@@ -114,7 +116,7 @@ class PoolController:
         state = self._states.get(key)
         if state is None:
             return
-        ctx.queue.add(model.Key(DEMAND, namespace, name), self._poll_s)
+        ctx.queue.add(model.Key(DEMAND, namespace, name), self._poll_s(state.spec))
         before = state.reading
         await self._read_demand(state)
         if self._desired(state) != state.replicas or type(before) is not type(state.reading):
@@ -123,9 +125,10 @@ class PoolController:
             # Only the numbers in the status are outdated, so limit the rate of writes.
             ctx.queue.add(key, ctx.settings.poll_seconds)
 
-    @property
-    def _poll_s(self) -> float:
-        return min(MAX_POLL_S, self._ctx.settings.poll_seconds)
+    def _poll_s(self, spec: PoolSpec) -> float:
+        # A pool of a fixed size needs its demand only for its status.
+        poll_s = self._ctx.settings.poll_seconds
+        return min(MAX_POLL_S, poll_s) if spec.replicas.max > spec.replicas.min or not spec.replicas.min else 2 * poll_s
 
     def _state(self, resource: model.Resource, deployment: Manifest | None) -> _State:
         key, spec = resource.key, model.parse(resource.spec, PoolSpec)
@@ -222,17 +225,15 @@ class PoolController:
             if live is not None and _is_owned(live, pool):
                 await self._ctx.kube.delete(kind, pool.namespace, live["metadata"]["name"], live["metadata"]["uid"])
 
-    async def _check_templates(self, resource: model.Resource, state: _State) -> Verdict | None:
+    async def _check_templates(self, state: _State) -> Verdict | None:
         """Validate the pod templates. The other handlers keep working while one of them is invalid."""
-        if state.valid_generation == resource.generation:
-            return None
-        handlers = [handler for handler in state.spec.handlers if handler.pod is not None]
-        messages = await asyncio.gather(*(self._template_error(state.pool, handler) for handler in handlers))
-        invalid = [f"handler {item.name}: {text}" for item, text in zip(handlers, messages, strict=True) if text]
-        if invalid:
-            return Verdict(Reason.INVALID_TEMPLATE, "; ".join(invalid))
-        state.valid_generation = resource.generation
-        return None
+        handlers = {handler.name: handler for handler in state.spec.handlers if handler.pod is not None}
+        changed = [name for name, handler in handlers.items() if state.valid.get(name) != handler]
+        messages = await asyncio.gather(*(self._template_error(state.pool, handlers[name]) for name in changed))
+        invalid = {name: message for name, message in zip(changed, messages, strict=True) if message}
+        state.valid = {name: handler for name, handler in handlers.items() if name not in invalid}
+        summary = "; ".join(f"handler {name}: {message}" for name, message in invalid.items())
+        return Verdict(Reason.INVALID_TEMPLATE, summary) if invalid else None
 
     async def _template_error(self, pool: Pool, handler: Handler) -> str:
         try:
@@ -255,7 +256,10 @@ class PoolController:
         workers = [
             worker
             async for worker in kube.list("Pod", key.namespace, label_selector=selector)
-            if not pods.is_deleting(worker) and pods.phase(worker) in ("Pending", "Running")
+            if not pods.is_deleting(worker)
+            and pods.phase(worker) in ("Pending", "Running")
+            # The failures of outdated pods must not fail the rollout that fixes them.
+            and render.is_up_to_date(worker, deployment)
         ]
         if failure := pool_status.failure(deployment, workers, self._ctx.clock.wall_ms()):
             return failure, ""

@@ -62,6 +62,11 @@ def main_containers(pod: Live) -> list[str]:
     return [item["name"] for item in pod["spec"]["containers"]]
 
 
+def current_pod(job_pods: Sequence[Live]) -> Live | None:
+    """Return the latest pod, or None while the Job has yet to create one or to replace one that was evicted."""
+    return job_pods[-1] if job_pods and not (is_disrupted(job_pods[-1]) and is_finished(job_pods[-1])) else None
+
+
 def is_starting(pod: Live) -> bool:
     """Return whether the pod is waiting for Kubernetes. A slow init container is the user's own work."""
     steps = init_containers(pod, sidecars=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -18,6 +19,7 @@ HTTP_PORT: Final = 8081
 
 _CONFIG: Final = f"{model.GROUP}/runner-config"
 _CA_HASH: Final = f"{model.GROUP}/ca-hash"
+_TEMPLATE_HASH: Final = f"{model.GROUP}/template-hash"
 _MAX_CONFIG_BYTES: Final = 240 << 10
 """All of an object's annotations must fit in 256 KiB."""
 _EXIT_MARGIN_S: Final = 10
@@ -52,6 +54,12 @@ def selector(pool: str) -> dict[str, str]:
     return {"app.kubernetes.io/name": "anvilmq", n.COMPONENT: "worker", POOL_LABEL: pool}
 
 
+def is_up_to_date(worker: Mapping[str, Any], live_deployment: Mapping[str, Any]) -> bool:
+    """Return whether a pod was created from the Deployment's current template."""
+    ours, theirs = (item["metadata"].get("annotations", {}) for item in (worker, live_deployment["spec"]["template"]))
+    return bool(ours.get(_TEMPLATE_HASH) == theirs.get(_TEMPLATE_HASH))
+
+
 def headers_directory(secret: str) -> str:
     """Return the directory at which a runner finds the headers in a Secret."""
     return pod.secret_path(_headers_volume(secret))
@@ -75,10 +83,14 @@ def deployment(pool: Pool, spec: PoolSpec, environment: Environment, replicas: i
     # A new runner must not fill its slots with new jobs while the old one still has pods to hand over.
     surge = {"maxSurge": 0, "maxUnavailable": 1} if spec.runs_pods else {"maxSurge": "25%", "maxUnavailable": 0}
     template = _overlay(_template(pool, spec, environment), spec.pod_template)
-    labels = template["metadata"].get("labels")
-    if not isinstance(labels, dict):
-        raise model.Malformed("spec.podTemplate.metadata.labels: must be a map")
-    labels |= selector(pool.name)
+    for name in ("labels", "annotations"):
+        if not isinstance(template["metadata"].get(name, {}), dict):
+            raise model.Malformed(f"spec.podTemplate.metadata.{name}: must be a map")
+    template["metadata"]["labels"] |= selector(pool.name)
+    template["metadata"]["annotations"] = {
+        **template["metadata"].get("annotations", {}),
+        _TEMPLATE_HASH: pod.fingerprint(template),
+    }
     if spec.runs_pods and template["spec"]["serviceAccountName"] != object_name(pool.name):
         raise model.Malformed(
             "spec.podTemplate.spec.serviceAccountName: a runner of pods uses its own ServiceAccount; "

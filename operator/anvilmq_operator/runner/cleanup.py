@@ -56,7 +56,7 @@ class Cleaner:
     async def _sweep(self, metadata: Mapping[str, Any]) -> None:
         try:
             await self._clean_up(metadata)
-        except (errors.PermissionDenied, KubeError) as error:
+        except KubeError as error:
             _log.warning("sweep_failed", kubernetes_job=metadata["name"], error=str(error))
 
     async def wait_for_predecessors(self, labels: Mapping[str, str], on_wait: Callable[[str], None]) -> None:
@@ -88,6 +88,10 @@ class Cleaner:
                 return False
         except (errors.NotFound, errors.InvalidArgument):
             pass
+        except errors.PermissionDenied as error:
+            # A scheduled flow can span pools whose tokens cover different queues.
+            _log.warning("job_not_readable", kubernetes_job=name, error=str(error))
+            return False
         job = await self._cluster.find_job(name)
         if job is None:
             return False

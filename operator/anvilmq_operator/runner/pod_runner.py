@@ -166,7 +166,7 @@ class _Attempt:
             self._copy_log(pods)
             if (condition := attempts.ending(live)) is not None:
                 return await self._outcome(condition, pods)
-            current = pods[-1] if pods and not attempts.is_disrupted(pods[-1]) else None
+            current = attempts.current_pod(pods)
             if current is None or attempts.is_starting(current):
                 await self._check_start(live, current)
                 await wait_for(changed, min(STARTING_RECHECK_S, self._handler.start_timeout_seconds or RECHECK_S))

@@ -26,14 +26,17 @@ until [ -e /shared/finish ]; do sleep 3; done
 echo after
 """
 MOUNTS = [{"name": "shared", "mountPath": "/shared"}]
-VOLUMES = [{"name": "shared", "persistentVolumeClaim": {"claimName": "shared"}}]
+SHARING = {
+    "volumes": [{"name": "shared", "persistentVolumeClaim": {"claimName": "shared"}}],
+    "securityContext": {"fsGroup": 65532},
+}
 CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
 
 
 @pytest.mark.timeout(900)
 def test_fifty_pod_jobs_survive_disruptions_without_overlapping(kubectl):
-    handler = pod_handler("work", container(SCRIPT, volumeMounts=MOUNTS), spec={"volumes": VOLUMES})
-    observer = {"containers": [container("sleep 900", volumeMounts=MOUNTS)], "volumes": VOLUMES}
+    handler = pod_handler("work", container(SCRIPT, volumeMounts=MOUNTS), spec=SHARING)
+    observer = {"containers": [container("trap exit TERM; sleep 900 & wait", volumeMounts=MOUNTS)], **SHARING}
     kubectl.wait("--for=create", "serviceaccount/default")
     kubectl.apply(
         {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "shared"}, "spec": CLAIM},

@@ -23,6 +23,7 @@ def test_one_apply_runs_a_scheduled_stock_image(kubectl):
     job = json.loads(anvilmq(kubectl, "job list --state completed -o json"))["items"][0]
     assert "Hello from AnvilMQ" in anvilmq(kubectl, f"job logs {job['jobId']}")
     (pod,) = kubectl.list("pods", f"{pools.JOB_PODS}={job['jobId']}")
-    assert pod["metadata"]["name"] in anvilmq(kubectl, f"job logs {job['jobId']}")
+    assert pod["metadata"]["name"] in anvilmq(kubectl, f"job get {job['jobId']}")
     assert "NoWorker" not in kubectl("events")
-    assert run(kubectl, "status")
+    assert "hello: Available, 1/1 replicas ready" in run(kubectl, "status")
+    assert "hello: Available" in anvilmq(kubectl, "doctor")

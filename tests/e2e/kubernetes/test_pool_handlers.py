@@ -154,6 +154,9 @@ def test_invalid_templates_are_reported_before_any_job_needs_them(app, shared):
         pod_handler("privileged", {"name": "main", "image": images.STOCK}),
         {"name": "shape", "pod": {"spec": {"containers": "main"}}},
     ]
+    shared.apply(pool("invalid", handlers=handlers, podTemplate={"spec": {"nodeSelecter": {}}}))
+    shared.wait_for_reason("workerpool/invalid", "InvalidSpec", type="Stalled")
+    assert "nodeSelecter: field not declared" in shared.condition("workerpool/invalid")["message"]
     shared.apply(pool("invalid", handlers=handlers))
     shared.wait_for_reason("workerpool/invalid", "InvalidTemplate", type="Stalled")
     message = shared.condition("workerpool/invalid")["message"]

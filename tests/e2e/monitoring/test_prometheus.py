@@ -67,7 +67,7 @@ def query(broker, manifests, tmp_path):
 
 def test_monitoring_is_off_by_default(manifests):
     added = manifests.keys() - render().keys()
-    assert added == {RULES, DASHBOARD, BROKERS, OPERATOR}
+    assert added == {RULES, DASHBOARD, BROKERS, OPERATOR, "PodMonitor/anvilmq-worker"}
     assert {manifests[name]["metadata"]["labels"]["release"] for name in added} == {"metrics"}
 
 

@@ -209,7 +209,7 @@ class FakeApi:
     def _serve(self, call: Call, namespace: str, body: Any, params: Mapping[str, str]) -> Response:
         if params.get("watch") == "true":
             self.watches.add((call.kind, namespace))
-            return Response(status=200, payload=self._watch(call.kind, int(params["resourceVersion"])))
+            return Response(status=200, payload=self._watch(call.kind, int(params.get("resourceVersion", 0))))
         place = (call.kind, namespace, call.name)
         live = self.objects.get(place)
         if call.method == "GET" and not call.name:
@@ -236,8 +236,8 @@ class FakeApi:
                 for item in result
                 if f"involvedObject.uid={item['involvedObject']['uid']}" in params["fieldSelector"].split(",")
             ]
-        labels = dict(term.split("=") for term in params.get("labelSelector", "").split(",") if term)
-        result = [item for item in result if labels.items() <= item["metadata"].get("labels", {}).items()]
+        for term in filter(None, params.get("labelSelector", "").split(",")):
+            result = [item for item in result if _selects(term, item["metadata"].get("labels", {}))]
         start, limit = int(params.get("continue", "0")), int(params.get("limit", "500"))
         more = str(start + limit) if start + limit < len(result) else ""
         meta = {"continue": more, "resourceVersion": str(next(self._numbers))}
@@ -337,6 +337,13 @@ def _parse(path: str, method: str) -> tuple[Call, str]:
     kind = KINDS[parts[0]] if parts else ""
     name = parts[1] if len(parts) > 1 else ""
     return Call(method.upper(), kind, name, parts[2] if len(parts) > 2 else ""), namespace
+
+
+def _selects(term: str, labels: Mapping[str, str]) -> bool:
+    name, equals, value = term.partition("=")
+    if equals:
+        return labels.get(name) == value
+    return name[1:] not in labels if name.startswith("!") else name in labels
 
 
 def _version(item: Object) -> int:

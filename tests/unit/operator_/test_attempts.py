@@ -135,6 +135,12 @@ def test_slow_init_container_does_not_count_toward_the_start_timeout():
     assert attempts.is_starting(pod("Pending", sidecar={"running": {}}, init=exited(0)))
 
 
+def test_start_timeout_for_a_replacement_begins_once_the_evicted_pod_has_terminated():
+    evicted = [{"type": "DisruptionTarget", "status": "True"}]
+    assert attempts.current_pod([pod("Running", conditions=evicted)]) is not None
+    assert attempts.current_pod([pod("Failed", conditions=evicted)]) is None
+
+
 def test_runner_config_is_stable_and_round_trips():
     config = RunnerConfig(POOL, ("a",), 2, (Handler("dump", {"spec": {}, "metadata": {}}),))
     reordered = RunnerConfig(POOL, ("a",), 2, (Handler("dump", {"metadata": {}, "spec": {}}),))

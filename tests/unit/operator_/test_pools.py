@@ -65,9 +65,9 @@ async def roll_out(harness, **counts):
 
 
 def put_worker(harness, age_s=0, **container):
-    labels = harness.api.get("Deployment", NAME)["spec"]["template"]["metadata"]["labels"]
+    template = harness.api.get("Deployment", NAME)["spec"]["template"]["metadata"]
     created = conditions.rfc3339(harness.clock.wall_ms() - age_s * 1_000)
-    metadata = {"name": "worker-0", "labels": labels, "creationTimestamp": created}
+    metadata = {**template, "name": "worker-0", "creationTimestamp": created}
     status = {"phase": "Pending", "containerStatuses": [{"name": "worker", **container}]}
     harness.api.put("Pod", {"metadata": metadata, "status": status})
 
@@ -246,6 +246,13 @@ async def test_status_gives_the_cause_of_a_failing_worker(ready, container, age_
     assert ready.conditions(POOL, "reports")["Stalled"] == "True/WorkerFailed"
     assert text in message(ready)
     assert "WorkerFailed" in ready.api.events()
+
+
+async def test_failing_pod_of_the_previous_version_does_not_stall_its_fix(ready):
+    await apply(ready, **APP)
+    put_worker(ready, state={"waiting": {"reason": "ErrImagePull"}})
+    await apply(ready, **APP | {"image": "registry.test/reports:2"})
+    assert ready.reason(POOL, "reports") == "Starting"
 
 
 async def test_scheduler_reports_no_worker_only_if_its_pool_has_failed(ready):

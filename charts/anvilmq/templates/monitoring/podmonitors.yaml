@@ -1,5 +1,5 @@
 {{- if .Values.monitoring.podMonitors.enabled }}
-{{- range $component := list "broker" "operator" }}
+{{- range $component := list "broker" "operator" "worker" }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -9,7 +9,7 @@ metadata:
   labels:
     {{- merge (include "anvilmq.labels" $ | fromYaml) $.Values.monitoring.labels | toYaml | nindent 4 }}
 spec:
-  {{- if eq $component "broker" }}
+  {{- if ne $component "operator" }}
   namespaceSelector:
     {{- if $.Values.watchNamespaces }}
     matchNames: {{ toJson $.Values.watchNamespaces }}
@@ -19,7 +19,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: anvilmq
-      app.kubernetes.io/component: broker
+      app.kubernetes.io/component: {{ $component }}
   {{- else }}
   selector:
     matchLabels:

@@ -5,7 +5,7 @@ import copy
 import pytest
 import yaml
 
-from tests.e2e.kubernetes import resources
+from tests.e2e.kubernetes import pools, resources
 from tests.e2e.kubernetes.argocd.application import EXAMPLES, Application
 from tests.e2e.kubernetes.example_flow import CODE, blocked_thumbnails, completed_jobs, wait_for_progress
 from tests.e2e.kubernetes.resources import reference
@@ -15,6 +15,7 @@ from tools.cluster import examples
 pytestmark = [pytest.mark.argocd, pytest.mark.deployed]
 
 WAVES = {"Broker": 1, "ConfigMap": 2, "Deployment": 2, "Queue": 2, "FlowTemplate": 2, "JobScheduler": 3, "FlowRun": 4}
+WAVES["WorkerPool"] = WAVES["Deployment"]
 BASE = [
     resources.broker(),
     *examples.worker(CODE.read_text(), "catalogue,files,images"),
@@ -66,7 +67,8 @@ def load_hook():
 def test_examples_become_healthy_and_do_not_drift(app, kubectl):
     schedulers = [*examples.load("scheduler.yaml"), *examples.load("scheduler-flow.yaml")]
     schedulers.append(resources.scheduler(suspend=True))
-    sync(app, *schedulers)
+    pool = pools.pool("tasks", handlers=[pools.pod_handler("work", pools.container("true"))])
+    sync(app, *schedulers, pool)
     operation = app.last_sync()
     assert operation["phase"] == "Succeeded"
     assert "autoHealAttemptsCount" not in operation["operation"]["sync"]
@@ -74,7 +76,7 @@ def test_examples_become_healthy_and_do_not_drift(app, kubectl):
     app.refresh()
 
     statuses = app.resources()
-    assert set(statuses) == {reference(manifest) for manifest in (*BASE, *schedulers)}
+    assert set(statuses) == {reference(manifest) for manifest in (*BASE, *schedulers, pool)}
     assert {status["status"] for status in statuses.values()} == {"Synced"}
     assert {status["health"]["status"] for status in statuses.values() if status["kind"] != "ConfigMap"} == {"Healthy"}
     assert app.last_sync() == operation, "self-healing had to correct a difference"

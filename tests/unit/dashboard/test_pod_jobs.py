@@ -1,0 +1,21 @@
+"""The page of a job that a pod handler ran."""
+
+import json
+
+from anvilmq.tooling.pod_progress import POD_KEY
+from anvilmq_proto.v1.worker_service_pb2 import ReportProgressRequest
+from tests.support.dashboard_site import text_of
+from tests.unit.dashboard.test_durable_jobs import settle
+
+
+async def test_finished_job_names_its_pod_instead_of_showing_the_runners_progress(site):
+    job_id = await site.add("batch")
+    (job,) = await site.claim("batch")
+    progress = json.dumps({POD_KEY: "dump-1-x7k2p", "logPositions": {}})
+    await site.admin.report_progress(
+        ReportProgressRequest(job_id=job_id, lease_token=job.lease_token, progress_json=progress)
+    )
+    await settle(site, job, "COMPLETE")
+    text = text_of(await site.http.get(f"/jobs/{job_id}"))
+    assert "Pod dump-1-x7k2p" in text
+    assert "logPositions" not in text
