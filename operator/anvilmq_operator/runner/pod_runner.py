@@ -63,6 +63,11 @@ class PodRunner:
         self._cleaner = cleaner
         self._stopping = asyncio.get_running_loop().create_future()
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a handler is following a Job."""
+        return bool(self._cleaner.held)
+
     def hand_over(self) -> None:
         """Release every job and leave its pod running, so that the next runner adopts it."""
         if not self._stopping.done():

@@ -9,7 +9,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Mapping
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from anvilmq import Anvil, Worker, errors
 from anvilmq.outcomes import HandlerFailed
@@ -22,6 +22,8 @@ from anvilmq_operator.settings import Access
 
 if TYPE_CHECKING:
     from anvilmq_operator.runner.pod_runner import PodRunner
+
+BROKER_WAIT_S: Final = 120.0
 
 
 def main() -> int:
@@ -80,14 +82,27 @@ async def running(
             http=address,
         )
 
-        def stop() -> None:
-            # Drain first, so that the released jobs are not delivered to this worker again.
-            worker.drain()
-            if pods is not None:
-                pods.hand_over()
-
+        stopping = asyncio.Event()
         async with worker:
-            yield worker, stop
+            shutdown = asyncio.create_task(_shut_down(worker, pods, stopping))
+            try:
+                yield worker, stopping.set
+            finally:
+                shutdown.cancel()
+
+
+async def _shut_down(worker: Worker, pods: PodRunner | None, stopping: asyncio.Event) -> None:
+    await stopping.wait()
+    # Upgrading the chart replaces the broker and the runner together. A release that cannot reach the broker would
+    # count as a stall, so wait for it to return.
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(BROKER_WAIT_S):
+            while pods is not None and pods.is_busy and not worker.ready:  # noqa: ASYNC110 - there is no event for this
+                await asyncio.sleep(0.1)
+    # Drain first, so that the released jobs are not delivered to this worker again.
+    worker.drain()
+    if pods is not None:
+        pods.hand_over()
 
 
 def _header_source(request: Http) -> Callable[[], Mapping[str, str]]:

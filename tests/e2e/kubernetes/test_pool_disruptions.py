@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from anvilmq_proto.v1.types_pb2 import JOB_STATE_ACTIVE
 from tests.e2e.kubernetes import pools
 from tests.e2e.kubernetes.pools import JOB_PODS, container, pod_handler
 from tests.e2e.kubernetes.resources import POD
@@ -48,15 +49,15 @@ def test_fifty_pod_jobs_survive_disruptions_without_overlapping(kubectl):
         return kubectl.exec("pod/observer", "cat", f"/shared/{name}").stdout.split()
 
     def wait_for_adoption(starts):
-        wait_until(lambda: all(job.starts >= starts and job.state == "active" for job in jobs()), "adoption", 240)
+        wait_until(lambda: all(job.starts >= starts and job.state == JOB_STATE_ACTIVE for job in jobs()), "adoption", 240)
 
     with pools.connected(kubectl) as app:
         work = app.ref("batch", "work")
 
         def jobs():
-            return [job for job in work.jobs_sync() if job.id != cancelled.id]
+            return [pools.stored(app, handle) for handle in handles]
 
-        *handles, cancelled = (work.add_sync(None, lease="15s") for _ in range(JOBS + 1))
+        *handles, cancelled = (work.add_sync(None) for _ in range(JOBS + 1))
         wait_until(lambda: len(recorded("starts")) == JOBS + 1, "every pod is running", timeout=400)
 
         # Kill the runner, and keep it down until a job has been cancelled.
@@ -73,6 +74,8 @@ def test_fifty_pod_jobs_survive_disruptions_without_overlapping(kubectl):
         wait_for_adoption(starts=2)
 
         kubectl("delete", POD)
+        kubectl.wait("--for=create", POD)
+        kubectl.wait("--for=condition=Ready", POD)
 
         (victim,) = kubectl.list("pods", f"{JOB_PODS}={handles[0].id}")
         name = victim["metadata"]["name"]
@@ -81,8 +84,6 @@ def test_fifty_pod_jobs_survive_disruptions_without_overlapping(kubectl):
         kubectl("create", "--raw", path, "-f", "-", stdin=json.dumps(eviction))
 
         kubectl.patch(POOL, {"spec": {"env": [{"name": "VERSION", "value": "2"}]}})
-        kubectl.wait("--for=create", POD)
-        kubectl.wait("--for=condition=Ready", POD)
         wait_for_adoption(starts=3)
         wait_until(lambda: recorded("starts").count(handles[0].id) == 2, "the evicted pod is replaced", timeout=240)
         wait_until(lambda: not kubectl.list("pods,jobs", f"{JOB_PODS}={cancelled.id}"), "the cancelled pod is gone")

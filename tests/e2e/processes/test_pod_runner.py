@@ -7,6 +7,7 @@ import itertools
 import pytest
 
 from anvilmq import Anvil, JobFailed
+from anvilmq._worker import dispatcher
 from anvilmq_operator.pools import Handler, Pool, RunnerConfig
 from anvilmq_operator.render import attempt
 from anvilmq_operator.runner import cleanup, cluster, pod_runner, program
@@ -35,7 +36,7 @@ class Rig:
     async def runner(self, **options):
         config = RunnerConfig(Pool("shop", "batch", "uid"), (self.queue,), 4, (Handler("work", TEMPLATE, **options),))
         async with Anvil(self._url) as app, program.running(app, config, self._access) as (worker, stop):
-            yield
+            yield worker, stop
             stop()
             await worker.wait()
 
@@ -144,3 +145,16 @@ async def test_timed_out_attempt_is_deleted_before_the_retry_is_created(rig):
         await until(lambda: not rig.jobs())
     methods = [call.method for call in rig.api.calls if call.is_write]
     assert [method for method, _ in itertools.groupby(methods)] == ["POST", "DELETE", "POST", "DELETE"]
+
+
+async def test_runner_that_stops_during_a_broker_restart_releases_its_job_instead_of_stalling(rig, broker, monkeypatch):
+    monkeypatch.setattr(dispatcher, "FINAL_ACK_TIMEOUT_S", 1)
+    async with rig.runner() as (worker, stop):
+        handle = await rig.add(None, lease="10m")
+        await until(rig.jobs)
+        await asyncio.to_thread(broker.stop)
+        await until(lambda: not worker.ready)
+        stop()
+        await asyncio.sleep(dispatcher.FINAL_ACK_TIMEOUT_S * 2)
+        await asyncio.to_thread(broker.start)
+    assert await handle.state() == "waiting"
