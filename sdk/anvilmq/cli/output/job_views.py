@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
 from anvilmq.tooling import job_reasons, proto_values, time_text
+from anvilmq.tooling.pod_progress import pod_name
 from anvilmq_proto.v1 import types_pb2 as types
 
 if TYPE_CHECKING:
@@ -106,7 +107,7 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
         ("Lease expires", time_text.relative(job.lease_expires_at_ms, now_ms)),
         ("Policy", policy_text(job.policy)),
         ("Data", payload_text(job.data, job.content_type)),
-        ("Progress", job.progress_json),
+        ("Pod", pod) if (pod := pod_name(job.progress_json)) else ("Progress", job.progress_json),
         ("Steps", "\n".join(_checkpoint_text(checkpoint, now_ms) for checkpoint in job.checkpoints)),
         ("Result", payload_text(job.result, job.result_content_type)),
         *((f"Attempt {attempt.number}", attempt_text(attempt, now_ms)) for attempt in job.attempts),
