@@ -122,12 +122,14 @@ class Outbox:
         self, now: float, credits: Sequence[wire.Credit], renew: Sequence[Lease[Attempt]]
     ) -> Iterator[tuple[wire.WorkRequest, Renewing]]:
         """Yield the frames that are ready to send, each with the renewal that it contains."""
-        if self._final_reports:
-            yield from self._final_report_frames()
         if renew:
             self._renewals.extend(renew[first : first + MAX_ITEMS] for first in range(0, len(renew), MAX_ITEMS))
         unsent_credits = credits
-        while unsent_credits or self._has_pending(now):
+        while unsent_credits or self._final_reports or self._has_pending(now):
+            # Check before every frame, because a job can end while the previous one is being sent.
+            if self._final_reports:
+                yield from self._final_report_frames()
+                continue
             frame = wire.WorkRequest()
             # Step results go first, because a settlement ends their lease.
             if self.steps.unsent:
