@@ -49,7 +49,9 @@ def test_fifty_pod_jobs_survive_disruptions_without_overlapping(kubectl):
         return kubectl.exec("pod/observer", "cat", f"/shared/{name}").stdout.split()
 
     def wait_for_adoption(starts):
-        wait_until(lambda: all(job.starts >= starts and job.state == JOB_STATE_ACTIVE for job in jobs()), "adoption", 240)
+        wait_until(
+            lambda: all(job.starts >= starts and job.state == JOB_STATE_ACTIVE for job in jobs()), "adoption", 240
+        )
 
     with pools.connected(kubectl) as app:
         work = app.ref("batch", "work")
