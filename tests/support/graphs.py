@@ -21,7 +21,10 @@ from anvilmq_proto.v1 import types_pb2
 from tests.support import bundles
 from tests.support.store_driver import StoreDriver
 
-_SKIPS = {FinishReason.CONDITION_NOT_MET: "skipped", FinishReason.DEPENDENCY_FAILED: "skipped_by_failure"}
+_SKIPS: dict[int, str] = {
+    FinishReason.CONDITION_NOT_MET: "skipped",
+    FinishReason.DEPENDENCY_FAILED: "skipped_by_failure",
+}
 
 
 def step(name: str, *depends_on: str, data: Any = None, **options: Any) -> types_pb2.Step:
@@ -76,6 +79,11 @@ def run_pending_steps(store: StoreDriver) -> int:
     return count
 
 
+def _key(tree: FlowTree) -> str:
+    assert tree.job.node is not None
+    return tree.job.node.key
+
+
 class RunningGraph:
     """A stored graph. Nodes are addressed as "step" or "step/item", and the root as ""."""
 
@@ -87,8 +95,8 @@ class RunningGraph:
         tree: FlowTree = self.store.query(GetFlow(self.ref, max_children=1_000)).root
         records = {"": tree.job}
         for child in tree.children:
-            records[child.job.node.key] = child.job
-            records |= {f"{child.job.node.key}/{item.job.node.key}": item.job for item in child.children}
+            records[_key(child)] = child.job
+            records |= {f"{_key(child)}/{_key(item)}": item.job for item in child.children}
         return records
 
     def __getitem__(self, path: str) -> JobRef:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Any
 
 from anvilmq_broker.domain.commands import Command, Query
@@ -12,6 +13,7 @@ from anvilmq_broker.domain.messages.attempts import Delivery, Settle, Settled, S
 from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.messages.jobs import CancelJob, GetJob, JobFound, JobRecord
 from anvilmq_broker.domain.messages.maintenance import Prune, Pruned, Reap
+from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.libsql.database import FileDatabase
@@ -152,6 +154,6 @@ def refs(added: AddedJobs, items: int) -> list[JobRef]:
     return [existing[index] if index in existing else JobRef(next(numbers), added.created_ms) for index in range(items)]
 
 
-def file_store(data_dir, *, rng, limits=None, **options) -> SqlStore:
+def file_store(data_dir: Path, *, rng: protocol.RandomSource, limits: Limits | None = None, **options: Any) -> SqlStore:
     """Create a store on a file without starting it. Extra options go to FileDatabase."""
     return SqlStore(FileDatabase(data_dir, **options), rng=rng, limits=limits)
