@@ -94,7 +94,11 @@ export interface JobsOptions extends FailureOptions {
   labels?: Record<string, string>;
 }
 
-export type Spec = Init<JobSpec> & Pick<JobSpec, "queue" | "name" | "data">;
+export type Spec = Init<JobSpec> &
+  Pick<JobSpec, "queue" | "name" | "data"> & {
+    /** If the job is a duplicate, look up the custom ID of the original even though this job has none. */
+    adoptsId?: boolean;
+  };
 
 /** The header that names a job's custom backoff strategy. */
 export const BACKOFF_HEADER = "anvilmq-backoff";

@@ -6,9 +6,10 @@ _INSTALL = ("npm", "install", "--ignore-scripts", "--prefer-offline", "--no-audi
 
 
 def install(directory, *packages):
-    """Create a project with the client, the package that stands in for BullMQ, and these other packages."""
+    """Create a project with the client, the packages that stand in for BullMQ and GroupMQ, and these other packages."""
     # Skip the rebuild, because other tests are using the compiled files.
-    client, alias = run("npm", "pack", "--ignore-scripts", "--pack-destination", directory, ".", "./bullmq").split()
+    pack = ("npm", "pack", "--ignore-scripts", "--pack-destination", directory)
+    client, bullmq, groupmq = run(*pack, ".", "./bullmq", "./groupmq").split()
     (directory / "package.json").write_text("{}")
-    run(*_INSTALL, f"./{client}", f"bullmq@file:./{alias}", *packages, cwd=directory)
+    run(*_INSTALL, f"./{client}", f"bullmq@file:./{bullmq}", f"groupmq@file:./{groupmq}", *packages, cwd=directory)
     return directory

@@ -6,8 +6,8 @@ import pytest
 
 from tests.e2e.docs import snippets
 from tests.e2e.node.commands import CLIENT, run
+from tests.e2e.node.projects import install
 
-INSTALL = ("npm", "install", "--ignore-scripts", "--prefer-offline", "--no-audit")
 TYPED_PROGRAM = """
 import { Queue, Worker } from "@anvilmq/client";
 
@@ -24,13 +24,7 @@ queue.add("double", { n: 21 }).then(async (job) => {
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("project")
-    # Skip the rebuild, because other tests are using the compiled files.
-    pack = ("npm", "pack", "--ignore-scripts", "--pack-destination", directory)
-    client, bullmq, groupmq = run(*pack, ".", "./bullmq", "./groupmq").split()
-    (directory / "package.json").write_text("{}")
-    run(*INSTALL, f"./{client}", f"bullmq@file:./{bullmq}", f"groupmq@file:./{groupmq}", cwd=directory)
-    return directory
+    return install(tmp_path_factory.mktemp("project"))
 
 
 def test_import_require_and_types(project, broker_url):

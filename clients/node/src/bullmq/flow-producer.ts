@@ -118,7 +118,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     checkNode(flow, path);
     const queue = new QueueName(flow.queueName, flow.prefix || this.opts.prefix);
     const options = { ...flowOptions?.queuesOptions?.[flow.queueName]?.defaultJobOptions, ...flow.opts, parent };
-    const job = toSpec(queue, flow.name, flow.data, options);
+    const job = toSpec(queue, flow.name, flow.data, options, undefined, `${path}.opts`);
     job.customId ??= randomUUID();
     const self = { id: job.customId, queue: queue.qualifiedName };
     const children =

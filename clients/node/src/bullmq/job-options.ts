@@ -76,11 +76,12 @@ export function toSpec(
   data: unknown,
   options: JobsOptions,
   extras?: object,
+  path = "options",
 ): client.Spec {
-  checkOptions(options, "options");
+  checkOptions(options, path);
   const { headers, labels, ...stored } = options;
   const { jobId, attempts, backoff, timestamp, delay, deduplication, sizeLimit } = options;
-  if (jobId) checkJobId(jobId);
+  if (jobId) checkJobId(jobId, path);
   const storedJson = JSON.stringify({ ...stored, ...extras });
   const spec = client.toSpec(queue.brokerName, name, data === undefined ? {} : data, {
     ...options,
@@ -89,25 +90,32 @@ export function toSpec(
     backoff: backoff ?? (attempts ? 0 : undefined),
     // Without a delay of its own, a debounced job would wait for its `ttl`.
     delay: timestamp && delay ? timestamp + delay - Date.now() : delay || (deduplication?.replace ? 1 : undefined),
-    removeOnComplete: toRetention(options.removeOnComplete, "options.removeOnComplete"),
-    removeOnFail: toRetention(options.removeOnFail, "options.removeOnFail"),
+    removeOnComplete: toRetention(options.removeOnComplete, `${path}.removeOnComplete`),
+    removeOnFail: toRetention(options.removeOnFail, `${path}.removeOnFail`),
     headers: storedJson === "{}" ? headers : { ...headers, [OPTIONS_HEADER]: storedJson },
   });
   if (sizeLimit && spec.data.length > sizeLimit) {
     throw new RangeError(`The size of job ${name} exceeds the limit ${sizeLimit} bytes`);
   }
+  spec.adoptsId = true;
   return spec;
 }
 
 /** Returns the message for a job, or for a child of an existing job if the options name a parent. */
-export function toRequest(queue: QueueName, name: string, data: unknown, options: JobsOptions): client.Spec | FlowNode {
-  const spec = toSpec(queue, name, data, options);
+export function toRequest(
+  queue: QueueName,
+  name: string,
+  data: unknown,
+  options: JobsOptions,
+  path = "options",
+): client.Spec | FlowNode {
+  const spec = toSpec(queue, name, data, options, undefined, path);
   const failure = toFailureOptions(options);
   if (!options.parent) return spec;
   if (options.deduplication) throw new TypeError("Deduplication and parent options cannot be used together");
   spec.customId ??= randomUUID();
   const parent = { id: options.parent.id, queue: QueueName.parse(options.parent.queue).brokerName };
-  return withParent(spec, { ...failure, parent }, "options", { key: toNodeKey(queue, spec.customId) });
+  return withParent(spec, { ...failure, parent }, path, { key: toNodeKey(queue, spec.customId) });
 }
 
 /** By default, a failed child keeps its parent waiting. */
@@ -150,8 +158,8 @@ function parseObject(json: string | undefined): JobsOptions | undefined {
 }
 
 /** Applies BullMQ's rules, so that code that works here also works there. */
-function checkJobId(jobId: string): void {
-  client.JOB_FIELDS.jobId(jobId, "options.jobId");
+function checkJobId(jobId: string, path: string): void {
+  client.JOB_FIELDS.jobId(jobId, `${path}.jobId`);
   if (jobId === "0" || jobId.startsWith("0:")) throw new TypeError("JobId cannot be '0' or start with '0:'");
   if (String(Number.parseInt(jobId, 10)) === jobId) throw new TypeError("Custom Id cannot be integers");
   if (![1, 3].includes(jobId.split(":").length)) throw new TypeError("Custom Id cannot contain :");

@@ -19,7 +19,7 @@ import { retryDespiteDuplicate } from "../jobs/retries";
 import { decodeLeniently, type Untyped } from "../payloads";
 import { boolean, integer, shape } from "../validation";
 import { checkJob } from "../wait";
-import type { Attempt } from "../worker/attempt";
+import { type Attempt, claimedAttempts } from "../worker/attempt";
 import { QueueName } from "./client";
 import {
   childKey,
@@ -124,6 +124,8 @@ export class Job<
     this.opts = { attempts: 0, ...others };
     if (backoff !== undefined)
       this.opts.backoff = typeof backoff === "number" ? { type: "fixed", delay: backoff } : backoff;
+    // A scheduled job's options can be passed to `add`, which does not accept `repeat`.
+    if (stored && "repeat" in others) Object.defineProperty(this.opts, "repeat", { enumerable: false });
     this.repeatJobKey = repeatJobKey ?? (fields.scheduler || undefined);
     this.timestamp = options.timestamp || this.timestamp;
     this.processedBy = attempt && (queue.opts as { name?: string }).name;
@@ -137,6 +139,9 @@ export class Job<
       this.delay = options.delay ?? 0;
       this.priority = options.priority ?? 0;
     }
+    // In BullMQ, a worker fails such a job in an attempt of its own.
+    if (fields.finishReason === api.FinishReason.STALLED || fields.finishReason === api.FinishReason.CHILD_FAILED)
+      this.attemptsMade++;
     this.failedReason = toFailedReason(fields.finishReason, this.failedReason) || (undefined as Untyped);
     this.#limitStacktrace();
   }
@@ -163,6 +168,28 @@ export class Job<
     id: string,
   ): Promise<Job<T, R, N> | undefined> {
     return queue.getJob(id) as Promise<Job<T, R, N> | undefined>;
+  }
+
+  /** Returns the job that `moveToCompleted` or `moveToFailed` took next. Other JSON gives an object that is not stored. */
+  static fromJSON<T = Untyped, R = Untyped, N extends string = string>(
+    queue: JobQueue,
+    json: JobJson,
+    id = json.id,
+  ): Job<T, R, N> {
+    const attempts = [...claimedAttempts.values()].filter(
+      ({ delivery }) => delivery.queue === queue.queueName?.brokerName,
+    );
+    const claimed = attempts.find(({ job }) => job?.id === id)?.job;
+    if (claimed) return claimed;
+    const { data, returnvalue, failedReason, stacktrace, opts, ...fields } = json;
+    const decoded = Object.entries({ returnvalue, failedReason, stacktrace }).flatMap(([name, text]) =>
+      text ? [[name, JSON.parse(text)]] : [],
+    );
+    return Object.assign(
+      new Job(queue, json.name, JSON.parse(data || "{}"), opts, id),
+      fields,
+      Object.fromEntries(decoded),
+    );
   }
 
   static addJobLog(queue: Queue, id: string, line: string, keepLogs?: number): Promise<number> {
@@ -244,13 +271,15 @@ export class Job<
 
   /** Completes the job. Unless `fetchNext` is false, it also takes the next one and returns its JSON and its ID. */
   async moveToCompleted(result: Result, token: string, fetchNext = true): Promise<Untyped> {
+    const claimed: Job = this.lock(token).job;
     await this.complete(result, token);
-    return fetchNext ? this.#fetchNext(token) : undefined;
+    return fetchNext ? claimed.#fetchNext(token) : undefined;
   }
 
   async moveToFailed(error: Error, token: string, fetchNext = false): Promise<Untyped> {
+    const claimed: Job = this.lock(token).job;
     await this.fail(error, token);
-    return fetchNext ? this.#fetchNext(token) : undefined;
+    return fetchNext ? claimed.#fetchNext(token) : undefined;
   }
 
   /** With `child`, the job is suspended only if that child is pending. It then waits for all of its children. */
@@ -350,6 +379,10 @@ export class Job<
 
   protected override get keepLogLines(): number | undefined {
     return this.opts.keepLogs ? Math.min(this.opts.keepLogs, MAX_STORED_LINES) : undefined;
+  }
+
+  protected override async children(): Promise<api.ChildValue[]> {
+    return (await super.children().catch(ignoreNotFound)) ?? [];
   }
 
   protected override childKey(child: api.ChildValue): string {

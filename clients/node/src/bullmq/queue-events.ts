@@ -60,7 +60,9 @@ function toCursor(lastEventId: string | undefined): string | undefined {
 
 function previousStateOf(name: string, { kind, previousState }: Event): string | undefined {
   if (name === "active") return "waiting";
-  if (!["waiting", "completed", "failed", "removed"].includes(name) || kind === EventKind.ADDED) return undefined;
+  // In BullMQ, a worker takes a parent in order to fail it.
+  if (name === "failed") return "active";
+  if (!["waiting", "completed", "removed"].includes(name) || kind === EventKind.ADDED) return undefined;
   const state = toStateName(previousState);
   if (state === "waiting" && name === "removed") return "wait";
   return state === "cancelled" ? "failed" : state;

@@ -1,4 +1,3 @@
-import { isDeepStrictEqual } from "node:util";
 import { ignoreNotFound } from "../errors";
 import * as api from "../generated/api";
 import { STATES } from "../job";
@@ -22,6 +21,7 @@ import {
 import { childKey } from "./dependencies";
 import { Job, type JobJson, type JobState, toJobState } from "./job";
 import { type JobsOptions, readOptions, toRequest, toSpec } from "./job-options";
+import { hasNextRun, NextRun } from "./next-runs";
 import { toPrometheusText } from "./prometheus";
 import * as schedulers from "./schedulers";
 
@@ -51,6 +51,9 @@ export interface QueueMeta {
 
 export type JobType = JobState | "wait" | "paused" | "repeat";
 
+/** A scheduler's next run, among the delayed jobs. */
+type Upcoming = { scheduler: api.Scheduler; dueAtMs: number };
+
 type DataOf<T> = 0 extends 1 & T ? T : T extends Job<infer Data, Untyped, Untyped> ? Data : T;
 type ResultOf<T, Default> = 0 extends 1 & T
   ? Default
@@ -60,6 +63,7 @@ type ResultOf<T, Default> = 0 extends 1 & T
 type NameOf<T, Default> = 0 extends 1 & T ? Default : T extends Job<Untyped, Untyped, infer Name> ? Name : Default;
 
 const MAX_SORTED_JOBS = 200;
+const NEXT_RUN_ID = /^repeat:(.+):\d+$/s;
 const ALL_TYPES: JobState[] = [
   "active",
   "completed",
@@ -96,11 +100,11 @@ function toTypes(types: JobType | JobType[] | undefined): JobType[] {
   return distinct.length ? distinct : ALL_TYPES;
 }
 
-/** Orders unfinished jobs as they will run, given that they are listed by creation time. */
+/** Orders waiting jobs as they will run, given that they are listed by creation time. */
 function inRunOrder(jobs: api.Job[]): api.Job[] {
   const isLifo = new Set(jobs.filter((job) => readOptions(job).lifo));
   const ordered = [...[...isLifo].reverse(), ...jobs.filter((job) => !isLifo.has(job))];
-  return ordered.sort((a, b) => (a.state === STATES.delayed ? a.dueAtMs - b.dueAtMs : a.priority - b.priority));
+  return ordered.sort((a, b) => a.priority - b.priority);
 }
 
 export class Queue<
@@ -175,23 +179,34 @@ export class Queue<
 
   /** @internal */
   async storeBulk(jobs: { name: Name; data: Data; opts?: JobsOptions }[]): Promise<Job<Data, Result, Name>[]> {
-    const requests = jobs.map(({ name, data, opts }) => toRequest(this.queueName, name, data, opts ?? {}));
+    const requests = jobs.map(({ name, data, opts }, index) =>
+      toRequest(this.queueName, name, data, opts ?? {}, `jobs[${index}].opts`),
+    );
     const ids = await this.addMany(requests);
     return requests.map((request, index) => this.toJob(ids[index] as string, "job" in request ? request.job : request));
   }
 
   override async getJob(id: string): Promise<Job<Data, Result, Name> | undefined> {
-    return id ? super.getJob(String(id)) : undefined;
+    if (!id) return undefined;
+    const job = await super.getJob(String(id));
+    const schedulerId = job ? undefined : NEXT_RUN_ID.exec(id)?.[1];
+    const scheduler = schedulerId && (await this.#findOwnScheduler(schedulerId));
+    const next = scheduler ? new NextRun(this, scheduler) : undefined;
+    return next?.id === id ? next : job;
   }
 
   async getJobState(id: string): Promise<JobState | "unknown"> {
+    if (NEXT_RUN_ID.test(id)) return (await (await this.getJob(id))?.getState()) ?? "unknown";
     return toJobState(await this.find(id, api.JobView.BASIC));
   }
 
   /** Returns the same range of each type's jobs. Ascending order is the order in which they run or finished. */
   async getJobs(types?: JobType | JobType[], start = 0, end = -1, asc = false): Promise<Job<Data, Result, Name>[]> {
     const lists = await Promise.all(toTypes(types).map((type) => this.#listType(type, start, end, asc)));
-    return [...new Map(lists.flat().map((job) => [job.jobId, job])).values()].map((job) => this.toJob(job.jobId, job));
+    const jobs = lists
+      .flat()
+      .map((job) => ("jobId" in job ? this.toJob(job.jobId, job) : new NextRun(this, job.scheduler)));
+    return [...new Map(jobs.map((job) => [job.id, job])).values()];
   }
 
   async getRanges(types: JobType[], start = 0, end = 1, asc = false): Promise<string[]> {
@@ -201,11 +216,15 @@ export class Queue<
   async getJobCounts(...requested: JobType[]): Promise<Record<string, number>> {
     const types = toTypes(requested);
     const countPrioritized = types.map(toFilter).some((filter) => filter?.prioritized !== undefined);
-    const queue = await this.describe({ countDueAsWaiting: true, countPrioritized });
+    const [queue, nextRuns] = await Promise.all([
+      this.describe({ countDueAsWaiting: true, countPrioritized }),
+      types.includes("delayed") ? this.#nextRuns() : [],
+    ]);
     const { waiting = 0, cancelled = 0, failed = 0, waitingChildren = 0, ...others } = queue?.counts ?? {};
     const prioritized = Math.min(waiting, queue?.prioritizedCount ?? 0);
     const counts: Partial<Record<JobType, number>> = {
       ...others,
+      delayed: (queue?.counts?.delayed ?? 0) + nextRuns.length,
       ...{ prioritized, waiting: waiting - prioritized, wait: waiting - prioritized },
       ...{ failed: failed + cancelled, "waiting-children": waitingChildren },
       repeat: types.includes("repeat") ? await this.getJobSchedulersCount() : 0,
@@ -220,7 +239,8 @@ export class Queue<
   /** With a timestamp, this counts only the jobs that are due by then, for which it reads every delayed job. */
   override async getDelayedCount(timestamp?: number): Promise<number> {
     if (timestamp === undefined) return super.getDelayedCount();
-    return (await this.#summaries(STATES.delayed)).filter(({ dueAtMs }) => dueAtMs <= timestamp).length;
+    const [jobs, nextRuns] = await Promise.all([this.#summaries(STATES.delayed), this.#nextRuns()]);
+    return [...jobs, ...nextRuns].filter(({ dueAtMs }) => dueAtMs <= timestamp).length;
   }
 
   /** Counts the waiting jobs at each priority, for which it reads every waiting job. */
@@ -302,6 +322,12 @@ export class Queue<
     }
   }
 
+  override async promoteJobs(options?: { count?: number }): Promise<void> {
+    const nextRuns = await this.#nextRuns();
+    await super.promoteJobs(options);
+    for (const { scheduler } of nextRuns) await new NextRun(this, scheduler).promote();
+  }
+
   /** Removes the waiting jobs, and optionally the delayed ones, along with parents that have no other children left. */
   async drain(delayed = false): Promise<void> {
     boolean(delayed, "delayed");
@@ -339,11 +365,7 @@ export class Queue<
     const job = toSpec(this.queueName, template.name ?? id, template.data ?? {}, options, { repeat, repeatJobKey: id });
     const name = schedulers.toSchedulerName(this.queueName, id);
     const existing = await this.findScheduler(name);
-    const previous = existing && schedulers.readRepeat(existing);
-    // Applications upsert on every start, which must neither move the schedule nor add a run.
-    const { schedule, runsNow } = isDeepStrictEqual(previous, repeat)
-      ? { schedule: existing?.spec?.schedule, runsNow: false }
-      : schedulers.toSchedule(repeat, Date.now());
+    const { schedule, runsNow } = schedulers.toUpdatedSchedule(repeat, existing);
     const concurrencyPolicy = POLICIES[repeat.concurrencyPolicy ?? "coalesce"];
     const { scheduler } = await this.storeScheduler(name, { schedule, job, concurrencyPolicy });
     if (runsNow) {
@@ -351,8 +373,7 @@ export class Queue<
       const runKey = `first-after-${existing?.updatedAtMs ?? 0}`;
       return this.toJob((await this.connection.call("TriggerScheduler", { name, runKey })).jobId, job);
     }
-    const next = scheduler?.nextTickAtMs ?? 0;
-    return Object.assign(this.toJob(`repeat:${id}:${next}`, job), { delay: Math.max(0, next - Date.now()) });
+    return new NextRun(this, scheduler as api.Scheduler);
   }
 
   async getJobScheduler(id: string): Promise<schedulers.JobSchedulerJson<Data> | undefined> {
@@ -398,20 +419,42 @@ export class Queue<
     return scheduler?.spec?.job?.queue === this.brokerName ? scheduler : undefined;
   }
 
+  async #nextRuns(): Promise<Upcoming[]> {
+    return (await this.listSchedulers())
+      .filter(hasNextRun)
+      .map((scheduler) => ({ scheduler, dueAtMs: scheduler.nextTickAtMs }));
+  }
+
   #summaries(state: api.JobState): Promise<api.Job[]> {
     return this.list({ filter: { states: [state] }, view: api.JobView.BASIC }, 0, -1);
   }
 
-  async #listType(type: JobType, start: number, end: number, asc: boolean): Promise<api.Job[]> {
+  async #listType(type: JobType, start: number, end: number, asc: boolean): Promise<(api.Job | Upcoming)[]> {
     const filter = toFilter(type);
     if (!filter) return [];
-    if (filter.prioritized !== undefined) await this.connection.require("priority_filters");
-    const byFinishTime = type === "completed" || type === "failed";
-    const isQueued = filter.prioritized !== undefined || type === "delayed";
+    const isWaiting = filter.prioritized !== undefined;
+    if (isWaiting) await this.connection.require("priority_filters");
+    const query = { filter, byFinishTime: type === "completed" || type === "failed", skipTotal: true };
+    const nextRuns = type === "delayed" ? await this.#nextRuns() : [];
     // The broker lists unfinished jobs by creation time, so only a list that is read whole can be put in run order.
-    const isWhole = start < 0 || end < 0 || (isQueued && (await this.getJobCountByTypes(type)) <= MAX_SORTED_JOBS);
-    if (!isWhole) return this.list({ filter, byFinishTime, oldestFirst: asc, skipTotal: true }, start, end);
-    const jobs = await this.list({ filter, byFinishTime, oldestFirst: true, skipTotal: true }, 0, -1);
-    return selectRange(isQueued ? inRunOrder(jobs) : jobs, start, end, asc);
+    const isWhole =
+      start < 0 ||
+      end < 0 ||
+      ((isWaiting || type === "delayed") && (await this.getJobCountByTypes(type)) <= MAX_SORTED_JOBS);
+    if (!isWhole) {
+      const [first, last] = [Math.max(0, start - nextRuns.length), end - nextRuns.length];
+      return [
+        ...nextRuns.slice(start, end + 1),
+        ...(last < first ? [] : await this.list({ ...query, oldestFirst: asc }, first, last)),
+      ];
+    }
+    const jobs = await this.list({ ...query, oldestFirst: true }, 0, -1);
+    if (type !== "delayed") return selectRange(isWaiting ? inRunOrder(jobs) : jobs, start, end, asc);
+    return selectRange(
+      [...jobs, ...nextRuns].sort((a, b) => a.dueAtMs - b.dueAtMs),
+      start,
+      end,
+      asc,
+    );
   }
 }

@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from "node:util";
 import type * as api from "../generated/api";
 import { toTimestamp } from "../job-options";
 import type { Untyped } from "../payloads";
@@ -5,6 +6,7 @@ import * as client from "../producer/schedulers";
 import type { Init } from "../transport/codec";
 import { escapeName, type QueueName } from "./client";
 import { type JobsOptions, readOptions } from "./job-options";
+import { hasNextRun } from "./next-runs";
 
 export interface RepeatOptions extends client.RepeatOptions {
   /** Also run once when the scheduler is created or its schedule changes. Intervals do so by default. */
@@ -73,17 +75,32 @@ export function toSchedule(repeat: RepeatOptions, now: number): { schedule: Init
   return { schedule: runsNow && limit ? { ...schedule, limit: limit - 1 } : schedule, runsNow };
 }
 
+/** Like `toSchedule`, but applications upsert on every start, which must neither move the schedule nor add a run. */
+export function toUpdatedSchedule(
+  repeat: RepeatOptions,
+  existing: api.Scheduler | undefined,
+): ReturnType<typeof toSchedule> {
+  const previous = existing && readRepeat(existing);
+  const current = existing?.spec?.schedule;
+  if (current && isDeepStrictEqual(previous, repeat)) return { schedule: current, runsNow: false };
+  const { schedule, runsNow } = toSchedule(repeat, Date.now());
+  if (!runsNow || !repeat.every || current?.everyMs !== repeat.every) return { schedule, runsNow };
+  const { offsetMs, startAtMs } = current;
+  return { schedule: schedule.everyMs ? { ...schedule, offsetMs, startAtMs } : schedule, runsNow: false };
+}
+
 export function fromScheduler(scheduler: api.Scheduler): JobSchedulerJson {
   const { name, next, template, offset, iterationCount, ...stored } = client.fromScheduler(scheduler);
   const { repeat, repeatJobKey, ...opts }: ScheduledOptions = readOptions(scheduler.spec?.job ?? {});
   const { pattern, every, tz, limit, startDate, endDate } = repeat ?? stored;
+  const hasTriggeredRun = repeat ? toSchedule(repeat, scheduler.createdAtMs).runsNow : false;
   const hasData = JSON.stringify(template.data) !== "{}";
   const hasOptions = Object.keys(opts).length > 0;
   const json = {
     ...{ key: repeatJobKey ?? scheduler.name, name, next, pattern, every, tz, limit, startDate, endDate },
     offset: offset ?? 0,
-    // BullMQ's count includes the run that is due next.
-    iterationCount: iterationCount + (next ? 1 : 0),
+    // BullMQ's count includes the first run, which was triggered, and the run that is due next.
+    iterationCount: iterationCount + Number(hasTriggeredRun) + Number(hasNextRun(scheduler)),
     template: hasData || hasOptions ? { ...(hasData && template), ...(hasOptions && { opts }) } : undefined,
   };
   return Object.fromEntries(Object.entries(json).filter(([, value]) => value !== undefined)) as Untyped;

@@ -189,6 +189,10 @@ export class Worker<
     return emitSafely(this, event, args);
   }
 
+  override isRunning(): boolean {
+    return super.isRunning() && !this.isPaused();
+  }
+
   /** Starts the worker, and resolves when it has closed. */
   async run(): Promise<void> {
     if (this.isRunning()) throw new Error("Worker is already running.");
@@ -204,7 +208,7 @@ export class Worker<
 
   /** Also starts a worker that is not running. */
   override async resume(): Promise<void> {
-    if (this.#hasProcessor && !this.isRunning() && !this.closing)
+    if (this.#hasProcessor && !super.isRunning() && !this.closing)
       this.run().catch((error) => this.emit("error", error));
     await super.resume();
   }

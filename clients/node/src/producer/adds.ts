@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { Operations } from "../async";
 import { AnvilError, closedError, isTransient } from "../errors";
-import { type AddJobStreamResponse, Atomicity, type EarlierJob, JobView, MatchedBy } from "../generated/api";
+import { type AddJobStreamResponse, Atomicity, type EarlierJob, type Job, JobView, MatchedBy } from "../generated/api";
 import { estimateSize, type Spec } from "../job-options";
 import { MAX_BATCH_ITEMS, takeBatch } from "../transport/batches";
 import type { Request } from "../transport/codec";
@@ -101,12 +101,18 @@ export class JobProducer {
 
   /** Replaces the custom ID of each job that was not added because it matched a job with another ID. */
   async #adoptIds(specs: Spec[], jobIds: string[], earlier: EarlierJob[]): Promise<void> {
+    const originals = new Map<string | undefined, Job | null | undefined>();
     for (const { index, existing, matchedBy } of earlier) {
-      const spec = specs[index] as Spec;
-      if (!spec.customId || !existing || matchedBy === MatchedBy.CUSTOM_ID) continue;
-      // The add has succeeded. If this lookup fails, the broker's ID identifies the job just as well.
-      const request = { jobId: jobIds[index], view: JobView.BASIC };
-      spec.customId = (await this.connection.callOnce("GetJob", request).catch(() => undefined))?.job?.customId;
+      const [spec, jobId] = [specs[index] as Spec, jobIds[index]];
+      if (!(spec.customId || spec.adoptsId) || !existing || matchedBy === MatchedBy.CUSTOM_ID) continue;
+      if (!originals.has(jobId)) {
+        // The add has succeeded. If this lookup fails, the broker's ID identifies the job just as well.
+        const response = await this.connection
+          .callOnce("GetJob", { jobId, view: JobView.BASIC })
+          .catch(() => undefined);
+        originals.set(jobId, response?.job);
+      }
+      spec.customId = originals.get(jobId)?.customId;
     }
   }
 

@@ -219,6 +219,8 @@ export abstract class WorkerBase<
   }
 
   protected async claim(token: string, block: boolean, waitMs: number): Promise<J | undefined> {
+    // The session declares the worker's limiter.
+    await this.waitUntilReady().catch((error) => this.#closing || Promise.reject(error));
     if (this.#paused || this.#closing) return undefined;
     const attempt = await this.#claims.next(token, block && this.#drained ? waitMs : 0);
     if (!attempt) {

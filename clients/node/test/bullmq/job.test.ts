@@ -299,4 +299,7 @@ test("jobs can be taken and finished by hand", async (t) => {
     [next.name, await queue.getJobState(nextId), (await reload(queue, second)).returnvalue],
     ["c", "active", "result"],
   );
+  await Job.fromJSON(worker, next, nextId).moveToCompleted("last", "token", false);
+  assert.equal(await queue.getCompletedCount(), 2);
+  assert.deepEqual(Job.fromJSON(queue, (await reload(queue, second)).asJSON()).returnvalue, "result");
 });

@@ -293,6 +293,7 @@ test("a deduplication ID drops jobs until it is released", async (t) => {
   const options = { deduplication: { id: "sync" } };
   const first = await queue.add("first", {}, { ...options, jobId: "first" });
   assert.equal((await queue.add("dropped", {}, { ...options, jobId: "second" })).id, "first");
+  assert.equal((await queue.add("dropped", {}, options)).id, "first");
   assert.deepEqual(
     [first.deduplicationId, await queue.getDeduplicationJobId("sync"), await queue.getDebounceJobId("sync")],
     ["sync", "first", "first"],

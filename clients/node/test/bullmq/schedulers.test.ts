@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { eventually, HOUR, record, setup, succeed } from "./support";
+import { eventually, HOUR, names, record, setup, succeed } from "./support";
 
 const YEARLY = "0 0 1 1 *";
 
@@ -30,9 +30,11 @@ test("repeating an upsert adds no run and keeps the next one", async (t) => {
   const runs = record(work(succeed), "completed", (job) => [job.name, job.data]);
   await queue.upsertJobScheduler("hourly", { every: HOUR });
   await eventually(() => runs, [["hourly", {}]]);
+  assert.deepEqual([(await queue.getJobScheduler("hourly"))?.iterationCount, await queue.getDelayedCount()], [2, 1]);
   const next = (await queue.getJobScheduler("hourly"))?.next as number;
   assert.ok(next > Date.now() + 0.9 * HOUR);
   await queue.upsertJobScheduler("hourly", { every: HOUR });
+  await queue.upsertJobScheduler("hourly", { every: HOUR, endDate: Date.now() + 9 * HOUR });
   assert.deepEqual(
     [(await queue.getJobScheduler("hourly"))?.next, await queue.getJobCountByTypes("waiting", "active", "completed")],
     [next, 1],
@@ -45,6 +47,30 @@ test("a pattern runs at once only with immediately", async (t) => {
   await queue.upsertJobScheduler("now", { pattern: YEARLY, immediately: true });
   const runs = record(work(succeed), "completed", (job) => job.name);
   await eventually(() => runs, ["now"]);
+  const [run] = await queue.getCompleted();
+  assert.equal((await setup(t).queue.add("copy", {}, { ...run?.opts, jobId: "copy" })).id, "copy");
+});
+
+test("the next run is a delayed job, which can be promoted but not removed", async (t) => {
+  const { queue, work } = setup(t);
+  const job = await queue.upsertJobScheduler("report", { pattern: YEARLY, tz: "UTC" }, { data: { n: 1 } });
+  await queue.add("sooner", {}, { delay: 600_000 });
+  const year = new Date().getUTCFullYear();
+  const id = `repeat:report:${Date.UTC(year + 1, 0)}`;
+  assert.deepEqual(
+    [job.id, await job.getState(), await queue.getJobState(id), (await queue.getJob(id))?.data],
+    [id, "delayed", "delayed", { n: 1 }],
+  );
+  assert.deepEqual(names(await queue.getDelayed()).sort(), ["report", "sooner"]);
+  await assert.rejects(job.remove(), /belongs to a job scheduler/);
+  await queue.drain(true);
+  assert.deepEqual([await queue.getDelayedCount(), await queue.getDelayedCount(Date.now())], [1, 0]);
+  const runs = record(work(succeed), "completed", ({ data }) => data);
+  await queue.promoteJobs();
+  await eventually(() => runs, [{ n: 1 }]);
+  assert.equal((await queue.getJobScheduler("report"))?.next, Date.UTC(year + 2, 0));
+  await queue.removeJobScheduler("report");
+  assert.equal(await queue.getDelayedCount(), 0);
 });
 
 test("runs do not accumulate while the queue is paused", async (t) => {

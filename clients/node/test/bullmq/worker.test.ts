@@ -91,7 +91,7 @@ test("pause and close wait for the running job and start no other", async (t) =>
   const pausing = worker.pause();
   gates.a.open();
   await pausing;
-  assert.deepEqual([worker.isPaused(), await queue.getWaitingCount()], [true, 2]);
+  assert.deepEqual([worker.isPaused(), worker.isRunning(), await queue.getWaitingCount()], [true, false, 2]);
   await Promise.all([once(worker, "active"), worker.resume()]);
   const closing = worker.close();
   assert.ok(worker.closing);
@@ -229,11 +229,12 @@ test("after a forced close, a job stalls and then runs again or fails", async (t
       const outcomes = record(worker, maxStalledCount ? "completed" : "failed", (ended) => [
         ended.id,
         ended.stalledCounter,
+        ended.attemptsMade,
         ended.failedReason,
       ]);
       await eventually(
         () => outcomes,
-        [[job.id, 1, maxStalledCount ? undefined : "job stalled more than allowable limit"]],
+        [[job.id, 1, 1, maxStalledCount ? undefined : "job stalled more than allowable limit"]],
       );
       await eventually(() => [stalled, stalledEvents], [[[job.id, "active"]], [job.id]]);
     }),

@@ -139,7 +139,7 @@ test("schedulers continue with their next run, also after the application upsert
   await target.upsertJobScheduler("hourly", { every: HOUR, limit: 5 });
   await target.upsertJobScheduler("daily", daily, template);
   assert.deepEqual(nextRuns(await target.getJobSchedulers()), expected);
-  assert.equal(await target.count(), 0);
+  assert.deepEqual(await target.getJobCounts("waiting", "delayed"), { waiting: 0, delayed: 2 });
 });
 
 test("an overdue scheduled run is added once, and counts toward the limit", async (t) => {

@@ -1,0 +1,63 @@
+import { status } from "@grpc/grpc-js";
+import { AnvilError, ignoreNotFound } from "../errors";
+import * as api from "../generated/api";
+import type { Untyped } from "../payloads";
+import { Job, type JobQueue, type JobState } from "./job";
+import { readOptions } from "./job-options";
+
+/** Returns whether BullMQ would have a delayed job for the scheduler. It has none while a run is waiting to start. */
+export function hasNextRun({ nextTickAtMs, lastState }: api.Scheduler): boolean {
+  return nextTickAtMs > 0 && lastState !== api.JobState.WAITING;
+}
+
+/** A scheduler's next run. BullMQ stores it as a delayed job, whereas the broker creates the job only when it is due. */
+export class NextRun extends Job<Untyped, Untyped, Untyped> {
+  readonly #scheduler: api.Scheduler;
+
+  constructor(queue: JobQueue, scheduler: api.Scheduler) {
+    const { name, nextTickAtMs, lastTickAtMs, updatedAtMs } = scheduler;
+    const spec = scheduler.spec?.job as api.JobSpec;
+    const createdAtMs = Math.min(Math.max(lastTickAtMs, updatedAtMs), nextTickAtMs || Infinity);
+    const options = { repeatJobKey: name, ...readOptions(spec), delay: Math.max(0, nextTickAtMs - createdAtMs) };
+    const fields = { ...spec, state: api.JobState.DELAYED, createdAtMs };
+    super(queue, spec.name, undefined, options, undefined, {
+      brokerId: `repeat:${options.repeatJobKey}:${nextTickAtMs}`,
+      fields,
+    });
+    this.#scheduler = scheduler;
+  }
+
+  override async getState(): Promise<JobState | "unknown"> {
+    return (await this.#reload()) ? "delayed" : "unknown";
+  }
+
+  /** Starts the run now instead of at its time. */
+  override async promote(): Promise<void> {
+    const { name, nextTickAtMs } = this.#scheduler;
+    const spec = (await this.#reload())?.spec;
+    if (!spec?.schedule) throw this.#error("is not in the delayed state");
+    await this.connection.call("TriggerScheduler", { name, runKey: `promoted-${nextTickAtMs}` });
+    const schedule = { ...spec.schedule, startAtMs: nextTickAtMs + 1 };
+    await this.connection.call("UpsertScheduler", { scheduler: { name, spec: { ...spec, schedule } } });
+    this.delay = 0;
+  }
+
+  override async remove(): Promise<void> {
+    throw this.#error("belongs to a job scheduler and cannot be removed directly. Use queue.removeJobScheduler");
+  }
+
+  /** Returns the scheduler if this is still its next run. */
+  async #reload(): Promise<api.Scheduler | undefined> {
+    const { name, nextTickAtMs } = this.#scheduler;
+    const current = (await this.connection.call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler;
+    return nextTickAtMs && current?.nextTickAtMs === nextTickAtMs ? current : undefined;
+  }
+
+  #error(problem: string): AnvilError {
+    return new AnvilError({
+      code: status.FAILED_PRECONDITION,
+      reason: "JOB_STATE",
+      message: `Job ${this.id} ${problem}.`,
+    });
+  }
+}
