@@ -39,7 +39,7 @@ def ending(job: Live) -> Live | None:
 
 
 def is_finished(pod: Live) -> bool:
-    """Return whether all of the pod's containers have stopped for good."""
+    """Return whether all of the pod's containers have terminated and will not restart."""
     return pods.phase(pod) in ("Succeeded", "Failed")
 
 
