@@ -30,8 +30,13 @@ def test_readme_examples_work_as_written(tmp_path):
     with _broker(tmp_path) as shell:
         for snippet in snippets.read("README.md"):
             _follow(shell, snippet, "")
-        shell.type(Command("anvilmq schedule apply scheduler.yaml", "…created…"))
-        shell.type(Command("anvilmq job wait $(anvilmq schedule run nightly-report)", "…report.pdf…"))
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/howto/install-on-kubernetes.md"])
+def test_first_manifest_is_the_example_that_runs_on_kind(page):
+    manifest = next(snippet for snippet in snippets.read(page) if snippet.language == "yaml")
+    example = (snippets.ROOT / "examples/kubernetes/hello.yaml").read_text(encoding="utf-8")
+    assert manifest.text.strip() == example.partition("\n")[2].strip()
 
 
 @pytest.mark.parametrize(

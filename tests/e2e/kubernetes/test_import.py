@@ -1,18 +1,30 @@
 """A pool runs the pods of imported CronJobs unchanged."""
 
+from itertools import pairwise
+
 import pytest
 
+from tests.e2e.kubernetes import pools
 from tests.e2e.kubernetes.api.test_import import import_samples
-from tests.e2e.kubernetes.resources import broker
-from tests.e2e.kubernetes.test_plugin import anvilmq, run
+from tests.e2e.kubernetes.waiting import wait_until
 
 pytestmark = pytest.mark.deployed
 
 
-def test_imported_cronjob_runs_with_its_init_container_sidecar_and_volume(kubectl):
-    kubectl.apply(broker())
-    kubectl("apply", "-f", "-", stdin=import_samples(kubectl.namespace, "--suspend"))
-    kubectl.wait("--for=condition=Ready", "workerpool/cronjobs", "jobscheduler/export")
-
-    job_id = run(kubectl, "schedule backfill export --from 2025-03-30 --to 2025-03-31 --yes -o name --timeout 200s")
-    assert "hello world, $(GREETING) and prepared" in anvilmq(kubectl, f"job logs {job_id}")
+def test_imported_cronjob_runs_with_its_init_container_sidecar_and_volume_and_never_overlaps(kubectl):
+    kubectl("apply", "-f", "-", stdin=import_samples(kubectl.namespace))
+    with pools.connected(kubectl) as app:
+        kubectl.wait("--for=condition=Ready", "workerpool/cronjobs", "jobscheduler/export")
+        # A run takes several seconds, so `concurrencyPolicy: Forbid` has to skip ticks.
+        kubectl.patch("jobscheduler/export", {"spec": {"schedule": "* * * * * *"}})
+        export = app.ref("cronjob-export", "export")
+        wait_until(lambda: len(export.jobs_sync(states=["completed"])) >= 2, "two runs have completed", timeout=240)
+        kubectl.patch("jobscheduler/export", {"spec": {"suspend": True}})
+        completed = export.jobs_sync(states=["completed"], oldest_first=True)
+        runs = [pools.stored(app, job) for job in completed]
+        for job in completed:
+            assert "[main] hello world, $(GREETING) and prepared" in pools.log(app, job)
+    assert {run.attempt for run in runs} == {1}
+    for earlier, later in pairwise(runs):
+        assert later.tick_at_ms - earlier.tick_at_ms > 1_000
+        assert later.created_at_ms >= earlier.finished_at_ms

@@ -41,7 +41,7 @@ def test_example_names_the_brokers_service_and_matches_the_guide():
     assert (URL.hostname, URL.port) == (f"{names.HEADLESS}.shop.svc", names.HTTP_PORT)
     assert all(isinstance(value, str) for value in METADATA.values())
     guide = (ROOT / "docs/howto/scale-workers.md").read_text()
-    assert yaml.safe_load(re.search(r"```yaml\n(.*?)```", guide, re.DOTALL)[1]) == EXAMPLE
+    assert yaml.safe_load(re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL)[-1]) == EXAMPLE
 
 
 def test_example_scales_from_zero_and_back_across_an_engine_restart(broker, tmp_path):

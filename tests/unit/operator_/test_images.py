@@ -24,7 +24,7 @@ def test_unpublished_broker_image_is_never_pulled(image, policy):
     assert (container["image"], container["imagePullPolicy"]) == (image, policy)
 
 
-def test_example_manifests_use_a_reserved_registry_name():
+def test_example_manifests_use_a_reserved_registry_name_or_an_official_image():
     paths = [*(ROOT / "examples").rglob("*.yaml"), *(ROOT / "deploy").glob("*/*.yaml")]
-    hosts = {host for path in paths for host in re.findall(r"\b(?:image|repository): ([\w.-]+)", path.read_text())}
-    assert hosts == {"registry.example.com"}
+    hosts = {host for path in paths for host in re.findall(r'\b(?:image|repository): "?([\w.-]+)', path.read_text())}
+    assert hosts == {"registry.example.com", "busybox"}

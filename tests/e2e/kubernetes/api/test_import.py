@@ -6,15 +6,8 @@ import sys
 
 import yaml
 
+from tests.e2e.kubernetes.pools import RESTRICTED
 from tools.cluster import images, settings
-
-RESTRICTED = {
-    "runAsNonRoot": True,
-    "runAsUser": 65532,
-    "allowPrivilegeEscalation": False,
-    "capabilities": {"drop": ["ALL"]},
-    "seccompProfile": {"type": "RuntimeDefault"},
-}
 
 
 def sample_cronjobs(namespace):
@@ -24,11 +17,7 @@ def sample_cronjobs(namespace):
         cronjob["metadata"]["namespace"] = namespace
         pod = cronjob["spec"]["jobTemplate"]["spec"]["template"]["spec"]
         for container in (*pod.get("initContainers", ()), *pod["containers"]):
-            container |= {
-                "image": images.reference("worker"),
-                "imagePullPolicy": "Never",
-                "securityContext": RESTRICTED,
-            }
+            container |= {"image": images.STOCK, "securityContext": RESTRICTED}
     return cronjobs
 
 
