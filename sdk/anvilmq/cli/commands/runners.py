@@ -122,7 +122,7 @@ def _read_headers(cli: Cli, texts: list[str]) -> dict[str, str]:
             lines.append(text)
             continue
         data = files.read("--header", text[1:], cli.terminal)
-        if problem := files.encoding_problem(data):
+        if problem := files.encoding_problem(data) or ("" if data.strip() else "is empty; add one header per line"):
             raise exits.UsageError("--header", f"{files.display_name(text[1:])} {problem}")
         lines += filter(str.strip, data.decode("utf-8-sig").splitlines())
     parts = [line.partition(":") for line in lines]
