@@ -179,6 +179,24 @@ def test_results_that_are_too_large_together_fail_the_loop(store):
     assert "the limit is 262144" in graph.job("loop").finish_message
 
 
+@rule("9.6")
+def test_a_removed_item_fails_the_loop(store):
+    graph = add_graph(store, step("each", for_each=[1, 2]))
+    store.send(DeleteJob(graph["each/0"], force=True))
+    graph.complete("each")
+    assert graph.job("each").finish_message == "item '0' was removed"
+
+
+@rule("9.9")
+def test_retried_items_are_cancelled_if_their_step_is_then_skipped(store):
+    graph = add_graph(store, step("a"), step("each", "a", for_each=[1]))
+    graph.complete("a")
+    graph.fail("each")
+    store.send(DeleteJob(graph["a"], force=True))
+    store.send(RetryJob(graph["each"]))
+    assert graph.states() == {"": "failed", "each": "skipped_by_failure", "each/0": "cancelled"}
+
+
 @rule("9.7")
 def test_a_signal_completes_its_step_and_can_be_repeated(store):
     graph = sales(store)
@@ -369,3 +387,13 @@ def test_a_large_result_is_copied_to_few_jobs_per_transaction(store, as_loop):
     assert list(graph.states().values()).count("waiting") <= 20
     assert run_pending_steps(store) >= 2
     assert list(graph.states().values()).count("waiting") == 60
+
+
+@rule("9.10")
+def test_pending_steps_of_several_graphs_are_merged(store):
+    chain = [step("s0"), *(step(f"s{n}", f"s{n - 1}") for n in range(1, 100))]
+    graphs = [add_graph(store, *chain) for _ in range(3)]
+    for graph in graphs:
+        graph.fail("s0")
+    run_pending_steps(store)
+    assert [graph.states()[""] for graph in graphs] == ["failed"] * 3
