@@ -26,7 +26,7 @@ function toStates(name: board.JobStatus | board.JobCleanStatus): JobState[] {
   return STATUSES.filter((state) => state === (name === "wait" ? "waiting" : name));
 }
 
-/** Bull Board answers with an error's `statusCode`, and otherwise with 500. */
+/** Bull Board responds with an error's `statusCode`, and otherwise with 500. */
 function rethrowWithStatus(error: unknown): never {
   if (error instanceof TypeError) throw Object.assign(error, { statusCode: 400 });
   if (error instanceof AnvilError) throw Object.assign(error, { statusCode: HTTP_STATUSES[error.code] });

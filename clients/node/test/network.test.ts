@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { FlowProducer, Queue, QueueEvents } from "@anvilmq/client";
 import { closeAfter, numberedJobs, setup, startProxy, until } from "./support";
 
@@ -70,4 +71,21 @@ test("a wait keeps its timeout when the broker does not respond", { timeout: 800
   const job = await setup(t, { connection: proxy.url }).queue.add("job", null);
   proxy.dropResponses();
   await assert.rejects(job.waitUntilFinished({ timeout: 50 }), { reason: "WAIT_TIMEOUT" });
+});
+
+test("a worker does not emit drained while the broker's responses are missing", async (t) => {
+  const proxy = await startProxy(t);
+  const { queue, work } = setup(t);
+  await queue.add("job", null);
+  const order: string[] = [];
+  const worker = work(() => {}, { connection: proxy.url, autorun: false });
+  worker.on("completed", () => order.push("completed")).on("drained", () => order.push("drained"));
+  await worker.waitUntilReady();
+  proxy.dropResponses();
+  void worker.run();
+  await until(async () => (await queue.getActiveCount()) === 1);
+  await sleep(500);
+  proxy.reset();
+  await until(() => order.includes("completed") && order.includes("drained"));
+  assert.deepEqual(order, ["completed", "drained"]);
 });

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.e2e.node.peers import Peer
+from tests.support.broker_process import BrokerProcess
 
 BULLMQ = Peer(
     "bullmq",
@@ -14,6 +15,13 @@ BULLMQ = Peer(
         *("QueueEvents", "QueueEventsOptions", "QueueEventsListener"),
     ),
 )
+
+
+@pytest.fixture(scope="module")
+def broker_url(tmp_path_factory):
+    """These scenarios create many queues, and a broker keeps metrics only for its first 200."""
+    with BrokerProcess(tmp_path_factory.mktemp("broker")) as broker:
+        yield broker.url
 
 
 @pytest.mark.parametrize("suite", BULLMQ.suites)

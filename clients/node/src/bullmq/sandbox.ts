@@ -48,7 +48,7 @@ export class Sandbox {
       child.send({ abort: { reason: signal.reason instanceof Error ? signal.reason.message : signal.reason } });
     const finished = new Promise((resolve, reject) => {
       child.events.on("message", (message: FromChild) => {
-        if (message?.call) void answer(child, job, message.call);
+        if (message?.call) void handleCall(child, job, message.call);
         else if (message?.outcome?.error) reject(fromPlainError(message.outcome.error));
         else if (message?.outcome) resolve(message.outcome.value);
       });
@@ -105,7 +105,7 @@ export class Sandbox {
   }
 }
 
-async function answer(child: Child, job: Job, { id, method, args }: NonNullable<FromChild["call"]>): Promise<void> {
+async function handleCall(child: Child, job: Job, { id, method, args }: NonNullable<FromChild["call"]>): Promise<void> {
   try {
     child.send({ reply: { id, value: await (job[method] as Untyped)(...args) } });
   } catch (error) {

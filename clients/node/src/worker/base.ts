@@ -2,7 +2,7 @@ import { randomUUID } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { hostname } from "node:os";
 import { status } from "@grpc/grpc-js";
-import { Deferred, notify, notifyDisconnected } from "../async";
+import { Deferred, type Emitter, notify, notifyDisconnected } from "../async";
 import { AnvilError, closedError, describeFailure } from "../errors";
 import * as api from "../generated/api";
 import { toDelay } from "../job-options";
@@ -372,7 +372,7 @@ export abstract class WorkerBase<
 
   #onActivity(): void {
     this.#releaseWaiting(performance.now());
-    if (this.#session.starved) this.#onDrained();
+    if (!this.#drained && (this as Emitter).listenerCount("drained") && this.#session.checkStarved()) this.#onDrained();
     if (this.#idle && this.#isIdle()) this.#idle.resolve();
     this.#disconnectIfDrained();
   }

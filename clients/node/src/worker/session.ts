@@ -12,8 +12,9 @@ export const POOL_ID = 1;
 const TICK_MS = 200;
 const MAX_CREDIT = 1000;
 const MISSED_PINGS = 3;
-/** The queue is assumed to be empty once a request for jobs has gone unanswered for this long. */
-const STARVED_AFTER_MS = 100;
+/** A round trip can overtake the jobs that the broker is assigning at the same moment, but a second one cannot. */
+const PROBES = 2;
+const NO_LEASE = { jobId: "none", leaseToken: "none" };
 
 export interface SessionOptions {
   opening: Init<api.WorkRequestOpen>;
@@ -59,7 +60,8 @@ export class Session {
   #seq = 0;
   /** Number of jobs that have been requested but not delivered. */
   #credit = 0;
-  #creditChangedAt = 0;
+  #probeSeq: number | undefined;
+  #answeredProbes = 0;
   /** Whether the broker has yet to confirm that the credit is withdrawn. */
   #withdrawing = false;
   #fatalError: Error | undefined;
@@ -80,9 +82,18 @@ export class Session {
     return !this.held.size && !this.#credit;
   }
 
-  /** Whether the worker is asking for jobs and the broker has none to give. */
-  get starved(): boolean {
-    return this.#credit > 0 && !this.#settling.size && performance.now() - this.#creditChangedAt > STARVED_AFTER_MS;
+  /**
+   * Returns whether the worker is asking for jobs and the broker has none to give. If that is not known yet, it renews
+   * a lease that does not exist. The response shows that the broker has seen the request for jobs.
+   */
+  checkStarved(): boolean {
+    if (!this.#credit || this.#withdrawing || this.#settling.size || this.#unsent.length) return false;
+    if (this.#answeredProbes >= PROBES) return true;
+    if (this.#probeSeq === undefined) {
+      this.#probeSeq = ++this.#seq;
+      this.#send({ renew: { seq: this.#probeSeq, leases: [NO_LEASE] } });
+    }
+    return false;
   }
 
   /** Runs until the connection is closed. Rejects on an error that reconnecting cannot fix. */
@@ -154,7 +165,7 @@ export class Session {
     this.#flushScheduled = false;
     if (!this.#isOpen || this.#canAccumulate()) return;
     let jobs = this.#missingCredit();
-    if (jobs) this.#creditChangedAt = performance.now();
+    if (jobs) this.#resetProbes();
     while (jobs || this.#unsent.length) {
       const frame: Request<"Work"> = { credits: jobs ? [{ pool: POOL_ID, jobs }] : undefined };
       const attempts = takeBatch(this.#unsent);
@@ -175,6 +186,11 @@ export class Session {
       ({ settlement, delivery }) =>
         settlement?.outcome === api.SettleOutcome.COMPLETE && !delivery.groupId && !delivery.flowId,
     );
+  }
+
+  #resetProbes(): void {
+    this.#probeSeq = undefined;
+    this.#answeredProbes = 0;
   }
 
   #missingCredit(): number {
@@ -229,7 +245,7 @@ export class Session {
   #onDeliveries(deliveries: api.Delivery[], now: number): void {
     this.#credit = Math.max(0, this.#credit - deliveries.length);
     const attempts = deliveries.map((delivery) => new Attempt(delivery, now, this.holder));
-    this.#creditChangedAt = now;
+    this.#resetProbes();
     for (const attempt of attempts) this.held.set(attempt.leaseToken, attempt);
     this.#watchdog?.update(attempts, false);
     this.listener.onDeliveries(attempts);
@@ -270,6 +286,10 @@ export class Session {
   }
 
   #onRenewed({ seq, interrupts }: api.RenewLeasesResponse): void {
+    if (seq === this.#probeSeq) {
+      this.#probeSeq = undefined;
+      this.#answeredProbes++;
+    }
     const request = this.#renewing.get(seq);
     this.#renewing.delete(seq);
     if (request) {

@@ -218,13 +218,15 @@ test("after a forced close, a job stalls and then runs again or fails", async (t
   await Promise.all(
     [0, 1].map(async (maxStalledCount) => {
       const { queue, work, listen } = setup(t);
-      const options = { lockDuration: 1000, stalledInterval: 100, maxStalledCount };
+      const options = { lockDuration: 2000, stalledInterval: 100, maxStalledCount };
       const job = await queue.add("job", {});
       const stalledEvents = record(await listen(), "stalled", ({ jobId }) => jobId);
+      const worker = work(succeed, { ...options, lockDuration: 30_000, autorun: false });
+      await worker.waitUntilReady();
       const crashing = work(hang, options);
       await once(crashing, "active");
       await crashing.close(true);
-      const worker = work(succeed, { ...options, lockDuration: 30_000 });
+      void worker.run();
       const stalled = record(worker, "stalled");
       const outcomes = record(worker, maxStalledCount ? "completed" : "failed", (ended) => [
         ended.id,
