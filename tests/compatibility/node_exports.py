@@ -27,7 +27,8 @@ def _types(module, declarations):
     """Yield each exported type with its property names, or with its values if it is a union of strings."""
     names = re.findall(r"export (?:declare )?(?:class|interface|type) (\w+)", declarations)
     for group in re.findall(r"export (?:type )?\{([^}]*)\}", declarations):
-        names += [name for name in re.findall(r"(\w+)\s*(?:,|$)", group) if not name.isupper()]
+        # Functions and constants are not types, and their names are not in PascalCase.
+        names += re.findall(r"\b([A-Z][a-z]\w*)\s*(?:,|$)", group)
     yield from members({name: f"import('{module}').{name}{_ARGUMENTS.get(name, '')}" for name in names}).items()
 
 
