@@ -9,7 +9,10 @@ from tests.e2e.node.commands import CLIENT, run
 
 # The compiler expands the result of `keys` in the declarations that it emits, including inherited members.
 _HEADER = "declare function keys<T>(): T extends object ? `${keyof T & string}` : T;\n"
-_ARGUMENTS = {"QueueEventMap": "<any>", "WorkerEvents": "<any, any, any>"}
+_ARGUMENTS = {
+    "@anvilmq/client": {"QueueEventMap": "<any>", "WorkerEvents": "<any, any, any>"},
+    "@anvilmq/client/groupmq": {"AddOptions": "<any>", "WorkerOptions": "<any>"},
+}
 _FLAGS = ["--ignoreConfig", "--declaration", "--emitDeclarationOnly", "--module", "nodenext", "--types", "node"]
 
 
@@ -29,7 +32,8 @@ def _types(module, declarations):
     for group in re.findall(r"export (?:type )?\{([^}]*)\}", declarations):
         # Functions and constants are not types, and their names are not in PascalCase.
         names += re.findall(r"\b([A-Z][a-z]\w*)\s*(?:,|$)", group)
-    yield from members({name: f"import('{module}').{name}{_ARGUMENTS.get(name, '')}" for name in names}).items()
+    arguments = _ARGUMENTS.get(module, {})
+    yield from members({name: f"import('{module}').{name}{arguments.get(name, '')}" for name in names}).items()
 
 
 def members(types):
