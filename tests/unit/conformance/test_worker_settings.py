@@ -124,7 +124,7 @@ async def received(work):
 
 
 @rule("1.20")
-async def test_one_worker_is_told_of_each_failure_that_no_worker_reported(api):
+async def test_one_worker_is_notified_of_each_failure_that_no_worker_reported(api):
     async with (
         worker(api, "a", report_failures=True) as first,
         worker(api, "b", report_failures=True) as second,
