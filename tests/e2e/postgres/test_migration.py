@@ -29,8 +29,8 @@ from anvilmq_broker.store.store import SqlStore
 from anvilmq_broker.transfer.migrate import Options, migrate
 from tests.compatibility import test_data as released
 from tests.compatibility.broker import RECORDED_AT_MS, running
-from tests.support import postgres
-from tests.support.bundles import complete, configure, fail, lease, new_job
+from tests.support import durable, graphs, postgres
+from tests.support.bundles import complete, configure, fail, lease, new_job, policy
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver
@@ -111,6 +111,11 @@ def use_every_feature(store, name):
     completed, failed, active = store.claim(3, name)
     store.settle(complete(completed, b"\0result"), fail(failed))
     store.send(Report(lease(active), "50", [LogLine(1, "info", "halfway\n")]))
+    assert durable.save(store, active, "step") is None
+    store.add(new_job(f"{name}-removed", custom_id="custom", policy=policy(keep_completed=0)))
+    store.settle(complete(store.start(f"{name}-removed"), b"kept"))
+    store.prune_all()
+    graphs.add_graph(store, graphs.step("a"), graphs.step("b", "a"))
     store.add(new_job(name, group_id="g"), new_job(name, group_id="g"), new_job(name, lifo=True))
     store.send(UpsertTemplate(name, TEMPLATE))
     store.send(RunTemplate(name, run_key="run"))

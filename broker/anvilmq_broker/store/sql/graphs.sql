@@ -45,7 +45,7 @@ SELECT s.flow_id, s.job_id, s.name, s.optional, j.state, j.finish_reason,
     coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = s.job_id), 0),
     (
         SELECT k.id FROM graph_dependencies AS d CROSS JOIN jobs AS k ON k.id = d.step_id
-        WHERE d.dependency_id = s.job_id AND k.state + 0 = COMPLETED LIMIT 1
+        WHERE d.dependency_id IN (s.job_id) AND k.state + 0 = COMPLETED ORDER BY d.dependency_id LIMIT 1
     )
 FROM rows CROSS JOIN graph_steps AS s ON s.flow_id = :id LEFT JOIN jobs AS j ON j.id = s.job_id
 WHERE s.job_id <> s.flow_id;
