@@ -10,17 +10,23 @@ import asyncio
 import mmap
 import resource
 import sys
+import threading
 import time
 from array import array
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent import futures
+from contextlib import contextmanager
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from anvilmq import Anvil, Job, Spec
 from bench.messages import MAX_ATTEMPTS, QUEUE, WARM_UP, Produced, ProducerConfig, Worked, WorkerConfig, trace_headers
+
+T = TypeVar("T")
+_WARM_UP_INFLIGHT = 8
 
 
 class Item(msgspec.Struct):
@@ -86,15 +92,8 @@ def tree(nodes: list[Spec[None]]) -> Spec[None]:
 
 
 async def produce(config: ProducerConfig) -> None:
-    producer = Producer(config)
     async with app:
-        for n in range(8):
-            await item.add(producer.item(WARM_UP + n, time.monotonic_ns()))
-        send("ready")
-        await _line()
-        cpu, began = cpu_s(), time.monotonic_ns()
-        await producer.run()
-        send(Produced(len(producer.ack_us), began, time.monotonic_ns(), cpu_s() - cpu, producer.ack_us.tolist()))
+        await Producer(config).produce()
 
 
 class Producer:
@@ -107,6 +106,33 @@ class Producer:
     def item(self, n: int, due_ns: int) -> Item:
         return Item(self._config.index, n, due_ns, self._pad)
 
+    async def add(self, payload: Item) -> None:
+        await item.add(payload, headers=trace_headers())
+
+    async def produce(self) -> None:
+        """Warm up, wait for the harness, add the jobs and report."""
+        numbers = range(WARM_UP, WARM_UP + self._config.warm_up)
+        for first in range(0, len(numbers), _WARM_UP_INFLIGHT):
+            await asyncio.gather(*(self.add(self.item(n, 0)) for n in numbers[first : first + _WARM_UP_INFLIGHT]))
+        send("ready")
+        await in_daemon_thread(input)
+        cpu, began = cpu_s(), time.monotonic_ns()
+        await self.run()
+        send(Produced(len(self.ack_us), began, time.monotonic_ns(), cpu_s() - cpu, self.ack_us.tolist()))
+
+    def produce_blocking(self, add: Callable[[Item], object]) -> None:
+        """Do the same as `produce` with a blocking function, which has one add in flight."""
+        for n in range(self._config.warm_up):
+            add(self.item(WARM_UP + n, 0))
+        send("ready")
+        input()
+        cpu, began = cpu_s(), time.monotonic_ns()
+        for n in range(self._config.jobs):
+            payload = self.item(n, time.monotonic_ns())
+            add(payload)
+            self.ack_us.append((time.monotonic_ns() - payload.due_ns) // 1_000)
+        send(Produced(len(self.ack_us), began, time.monotonic_ns(), cpu_s() - cpu, self.ack_us.tolist()))
+
     async def run(self) -> None:
         await {
             "add": self._run_add,
@@ -117,7 +143,7 @@ class Producer:
         }[self._config.mode]()
 
     async def _run_add(self) -> None:
-        await self._saturate(1, lambda items: item.add(items[0], headers=trace_headers()))
+        await self._saturate(1, lambda items: self.add(items[0]))
 
     async def _run_grouped(self) -> None:
         index, groups = self._config.index, self._config.groups
@@ -146,8 +172,8 @@ class Producer:
             for _ in range(self._config.inflight):
                 group.create_task(add_sequentially())
 
-    async def _add(self, n: int, due_ns: int) -> None:
-        await item.add(self.item(n, due_ns), headers=trace_headers())
+    async def _add_when_due(self, n: int, due_ns: int) -> None:
+        await self.add(self.item(n, due_ns))
         self.ack_us.append((time.monotonic_ns() - due_ns) // 1_000)
 
     async def _run_rate(self) -> None:
@@ -158,7 +184,7 @@ class Producer:
                 due_ns = int(start + n * every_ns)
                 if (early := due_ns - time.monotonic_ns()) > 0:
                     await asyncio.sleep(early / 1e9)
-                group.create_task(self._add(n, due_ns))
+                group.create_task(self._add_when_due(n, due_ns))
 
 
 # ----------------------------------------------------------------------------------------------------- workers
@@ -166,19 +192,18 @@ class Producer:
 
 async def work(config: WorkerConfig) -> None:
     with open_tally(config):
-        async with app, _working(config):
-            send("ready")
-            await _line()
-            cpu = cpu_s()
-            await _line()
-            cpu = cpu_s() - cpu
+        async with app, app.worker(queues=[QUEUE], concurrency=config.concurrency):
+            cpu = await in_daemon_thread(time_worker)
         send(handled.results(cpu))
 
 
-@asynccontextmanager
-async def _working(config: WorkerConfig) -> AsyncIterator[None]:
-    async with app.worker(queues=[QUEUE], concurrency=config.concurrency):
-        yield
+def time_worker() -> float:
+    """Report that the worker is ready, and return the CPU seconds that it uses between `go` and `stop`."""
+    send("ready")
+    input()
+    cpu = cpu_s()
+    input()
+    return cpu_s() - cpu
 
 
 @contextmanager
@@ -192,12 +217,18 @@ def open_tally(config: WorkerConfig) -> Iterator[None]:
 # ------------------------------------------------------------------------------------------------------ harness
 
 
-async def _line() -> str:
-    """Wait for the next command from the harness."""
-    line: str = await asyncio.to_thread(sys.stdin.readline)
-    if not line:
-        raise SystemExit("the harness has exited")
-    return line.strip()
+def in_daemon_thread(function: Callable[[], T]) -> Awaitable[T]:
+    """Call a function that waits for the harness. `asyncio.to_thread` would keep a client that has failed alive."""
+    future: futures.Future[T] = futures.Future()
+
+    def run() -> None:
+        try:
+            future.set_result(function())
+        except EOFError:
+            future.set_exception(SystemExit("the harness has exited"))
+
+    threading.Thread(target=run, daemon=True).start()
+    return asyncio.wrap_future(future)
 
 
 def send(message: str | msgspec.Struct) -> None:
@@ -212,10 +243,12 @@ def cpu_s() -> float:
 
 def main() -> None:
     role, config = sys.argv[1:3]
-    if role == "producer":
-        asyncio.run(produce(msgspec.json.decode(config, type=ProducerConfig)))
-    else:
+    if role == "worker":
         asyncio.run(work(msgspec.json.decode(config, type=WorkerConfig)))
+    elif (producer := msgspec.json.decode(config, type=ProducerConfig)).mode == "blocking":
+        Producer(producer).produce_blocking(lambda payload: item.add_sync(payload, headers=trace_headers()))
+    else:
+        asyncio.run(produce(producer))
 
 
 if __name__ == "__main__":

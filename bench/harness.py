@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import mmap
 import os
+import select
 import subprocess
 import sys
 import tempfile
@@ -22,11 +23,15 @@ from bench.broker import Broker, Server
 
 _ROOT = Path(__file__).resolve().parents[1]
 _TIMEOUT_S = 60.0
+_FILL_TIMEOUT_S = 1_800.0
 _EXIT_TIMEOUT_S = 5.0
 
 
 class Load(msgspec.Struct, frozen=True):
-    """The configuration of a run. `jobs` is the total, `concurrency` is per worker, and `groups` is per producer."""
+    """The configuration of a run. `jobs` is the total, and `concurrency` is per worker.
+
+    `groups` and `warm_up` are per producer.
+    """
 
     mode: str
     jobs: int
@@ -40,6 +45,7 @@ class Load(msgspec.Struct, frozen=True):
     gateways: int = 1
     groups: int = 0
     keep_completed: int = 0
+    warm_up: int = 8
 
     def producer(self, index: int) -> messages.ProducerConfig:
         """Return one producer's share of the load."""
@@ -51,6 +57,7 @@ class Load(msgspec.Struct, frozen=True):
             inflight=self.inflight,
             batch=self.batch,
             groups=self.groups,
+            warm_up=self.warm_up,
             rate=self.rate / self.producers,
             phase=index / self.producers,
         )
@@ -129,11 +136,22 @@ def _send(processes: Sequence[subprocess.Popen[str]], word: str) -> None:
         _stream(process.stdin).flush()
 
 
-def _receive(process: subprocess.Popen[str]) -> str:
+def _receive(process: subprocess.Popen[str], timeout_s: float = _TIMEOUT_S) -> str:
+    if not select.select([_stream(process.stdout)], [], [], timeout_s)[0]:
+        raise RuntimeError(f"{_describe(process)} sent nothing for {timeout_s:g} seconds")
     line = _stream(process.stdout).readline()
     if not line:
-        raise RuntimeError(f"a client exited with exit code {process.wait()}; see its error above")
+        raise _exited(process)
     return line.strip()
+
+
+def _exited(process: subprocess.Popen[str]) -> RuntimeError:
+    return RuntimeError(f"{_describe(process)} exited with exit code {process.wait()}; see its error above")
+
+
+def _describe(process: subprocess.Popen[str]) -> str:
+    assert isinstance(process.args, list)
+    return f"a {process.args[-2]}"
 
 
 @contextmanager
@@ -181,7 +199,8 @@ def fill(load: Load, server: Server) -> None:
         producers = [fleet.start("producer", load.producer(index)) for index in range(load.producers)]
         _await_ready(producers)
         _send(producers, "go")
-        acked = sum(msgspec.json.decode(_receive(process), type=messages.Produced).acked for process in producers)
+        results = [_receive(process, _FILL_TIMEOUT_S) for process in producers]
+        acked = sum(msgspec.json.decode(result, type=messages.Produced).acked for result in results)
         assert acked == load.jobs, f"{acked} of {load.jobs} adds were acknowledged"
 
 
@@ -215,7 +234,7 @@ class _Run:
         return self._handled() if completed is None else completed
 
     def measure(self, during: Callable[[], Any] | None) -> Outcome:
-        warm = 8 * self._load.producers
+        warm = self._load.warm_up * self._load.producers
         self._wait(lambda: self._handled() >= warm and self._completed() >= warm, every_s=0.05)
         cpu = self._broker.cpu_s()
         _send(self._workers, "go")
@@ -262,9 +281,13 @@ class _Run:
         return samples
 
     def _wait(self, done: Callable[[], bool], every_s: float) -> None:
-        """Wait for a condition, and fail if the workers stop making progress."""
+        """Wait for a condition, and fail if a client exits early or the workers stop making progress."""
         moved, last = time.monotonic(), -1
         while not done():
+            for process in (*self._workers, *self._producers):
+                # A producer exits normally once it has sent its results.
+                if process.poll() not in ((None, 0) if process in self._producers else (None,)):
+                    raise _exited(process)
             if (now := self._handled()) != last:
                 moved, last = time.monotonic(), now
             elif time.monotonic() - moved > _TIMEOUT_S:
@@ -275,7 +298,7 @@ class _Run:
         times = Counter(key for one in worked for key in one.keys)
         twice = [key for key, count in times.items() if count > 1]
         acked = sum(one.acked for one in produced)
-        completed = self._completed() - 8 * self._load.producers
+        completed = self._completed() - self._load.warm_up * self._load.producers
         assert acked == jobs, f"{acked} of {jobs} adds were acknowledged"
         assert len(times) == jobs, f"{jobs - len(times)} of {jobs} jobs never reached a handler"
         assert not twice, f"{len(twice)} jobs were handled twice"

@@ -23,7 +23,8 @@ class ProducerConfig(msgspec.Struct, frozen=True):
 
     The modes "add", "bulk" and "flow" keep `inflight` calls open. The mode "rate" adds `rate` jobs per second without
     waiting for responses, offset by `phase` times the interval. The mode "grouped" is like "add", but cycles through
-    `groups` groups that belong to this producer.
+    `groups` groups that belong to this producer. The mode "blocking" uses the library's blocking API, if it has one.
+    The producer adds `warm_up` jobs before it reports that it is ready.
     """
 
     index: int
@@ -35,6 +36,7 @@ class ProducerConfig(msgspec.Struct, frozen=True):
     rate: float = 0.0
     phase: float = 0.0
     groups: int = 0
+    warm_up: int = 8
 
 
 class WorkerConfig(msgspec.Struct, frozen=True):

@@ -7,14 +7,12 @@ import asyncio
 import itertools
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, Final
 
-import grpc
-
-from anvilmq_broker.gateway.methods import METHODS
 from bench import harness, report
 from bench.broker import Broker
+from bench.peers import stub_client
 
 NAME = "p15"
 ABOUT = "CPU time of the broker per unary call, with 50 calls in flight"
@@ -54,11 +52,11 @@ async def _measure(broker: Broker, options: argparse.Namespace) -> dict[str, dic
     figures: dict[str, dict[str, float]] = {}
 
     async def phase(name: str, fields: Callable[[int], dict[str, Any]]) -> list[Any]:
-        call, indexes, responses = _stub(channel, name), itertools.count(), []
+        call, indexes, responses = stub_client.stub(channel, name), itertools.count(), []
 
         async def repeat() -> None:
             while (index := next(indexes)) < options.calls:
-                responses.append(await call(fields(index)))
+                responses.append(await call(**fields(index)))
 
         before, began = broker.cpu_s(), time.monotonic()
         await asyncio.gather(*(repeat() for _ in range(options.inflight)))
@@ -68,7 +66,7 @@ async def _measure(broker: Broker, options: argparse.Namespace) -> dict[str, dic
 
     payload = b'"%s"' % (b"x" * (options.payload - 2))
     job = {"queue": "unary", "name": "job", "data": payload, "policy": {"max_attempts": 5, "lease_ms": 600_000}}
-    async with grpc.aio.insecure_channel(broker.url, options=[("grpc.enable_http_proxy", 0)]) as channel:
+    async with stub_client.connect(broker.url) as channel:
         job_ids = [response.job_id for response in await phase("AddJob", lambda _: {"job": job})]
         await phase("GetJob", lambda index: {"job_id": job_ids[index]})
         await phase("UpdateJob", lambda index: {"job_id": job_ids[index], "data": payload})
@@ -82,9 +80,3 @@ async def _measure(broker: Broker, options: argparse.Namespace) -> dict[str, dic
     if sorted(lease["job_id"] for lease in leases) != sorted(job_ids) or broker.completed("unary") != options.calls:
         sys.exit("error: a job was lost or delivered twice")
     return figures
-
-
-def _stub(channel: grpc.aio.Channel, name: str) -> Callable[[dict[str, Any]], Awaitable[Any]]:
-    method = next(method for method in METHODS.values() if method.path.endswith(f"/{name}"))
-    call: Any = channel.unary_unary(method.path, method.request.SerializeToString, method.response.FromString)
-    return lambda fields: call(method.request(**fields), timeout=60)

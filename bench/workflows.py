@@ -17,8 +17,7 @@ from typing import Final
 
 from bench import harness, report
 from bench.broker import Broker
-from bench.peers import install
-from bench.postgres import systems
+from bench.peers import install, on_postgres
 
 NAME = "workflows"
 ABOUT = "steps per second of ten-step workflows, against DBOS on PostgreSQL"
@@ -61,7 +60,7 @@ def _measure(system: str, options: argparse.Namespace) -> float:
 @contextmanager
 def _server(system: str, directory: Path) -> Iterator[str]:
     if system.startswith("dbos"):
-        yield systems.database_server().create_database()
+        yield on_postgres.database_server().create_database()
     else:
-        with systems.broker_on_postgres(directory) if system == "postgres" else Broker(directory) as broker:
+        with on_postgres.broker_on_postgres(directory) if system == "postgres" else Broker(directory) as broker:
             yield broker.url

@@ -1,4 +1,4 @@
-"""Compares AnvilMQ with BullMQ, GroupMQ and Celery on Redis, in alternating runs.
+"""Compares AnvilMQ with other job queues, in alternating runs.
 
 The method is described in docs/explanation/performance.md.
 """
@@ -21,7 +21,7 @@ from bench.peers.systems import OURS, SYSTEMS, System
 from bench.peers.workloads import WORKLOADS, Workload
 
 NAME = "peers"
-ABOUT = "throughput, latency and memory beside BullMQ, GroupMQ and Celery"
+ABOUT = "throughput, latency and memory beside BullMQ, GroupMQ, Graphile Worker, NATS, Celery and Dramatiq"
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -35,12 +35,22 @@ def run(options: argparse.Namespace) -> list[report.Result]:
     systems = dict(SYSTEMS)
     if options.baseline:
         systems["baseline"] = System("Baseline", partial(Broker, python=options.baseline))
-    results = []
-    for name in options.workloads:
-        selected = options.systems or (*OURS, *WORKLOADS[name].peers)
-        results.append(_compare(name, {key: systems[key] for key in selected if key in systems}, options))
+    elif "baseline" in (options.systems or ()):
+        sys.exit("error: --systems baseline needs --baseline PYTHON")
+    selections = {name: _select(name, systems, options.systems) for name in options.workloads}
+    results = [_compare(name, selected, options) for name, selected in selections.items()]
     results[-1].notes.append(install.versions())
     return results
+
+
+def _select(name: str, systems: dict[str, System], keys: list[str] | None) -> dict[str, System]:
+    """Return the systems for a workload, or exit if one of them cannot run it."""
+    selected = {key: systems[key] for key in keys or (*OURS, *WORKLOADS[name].peers) if key in systems}
+    for key, system in selected.items():
+        if WORKLOADS[name].load.mode not in system.modes:
+            supported = " ".join(other for other, workload in WORKLOADS.items() if workload.load.mode in system.modes)
+            sys.exit(f"error: {key} does not support the workload {name}; it supports --workloads {supported}")
+    return selected
 
 
 def _compare(name: str, systems: dict[str, System], options: argparse.Namespace) -> report.Result:
@@ -61,7 +71,8 @@ def _compare(name: str, systems: dict[str, System], options: argparse.Namespace)
 
 def measure(system: System, load: harness.Load, parent: Path | None) -> dict[str, float]:
     """Run a load on a new server and return its figures."""
-    load = replace(load, jobs=min(load.jobs, system.max_jobs))
+    if load.mode != "bulk" or not system.is_fast_in_bulk:
+        load = replace(load, jobs=min(load.jobs, system.max_jobs))
     with harness.temporary_directory(parent) as directory, system.start(directory) as server:
         if not load.workers:
             return _measure_stored(load, server)

@@ -1,66 +1,73 @@
-"""The Celery counterpart of bench.client, with the same protocol.
+"""The Celery and Dramatiq counterpart of bench.client: `python -m bench.peers.blocking_client LIBRARY ADDRESS ...`.
 
-Celery's producer API is blocking, so it has one add in flight. The worker runs tasks in its own process, which keeps
-the process counts equal, and uses the high prefetch count that Celery's documentation recommends for short tasks.
+Both producer APIs are blocking, so they have one add in flight. Each worker runs tasks in its own process, which keeps
+the process counts equal. Celery uses the high prefetch count that its documentation recommends for short tasks, and
+Dramatiq uses its default of eight threads. The project does not depend on either, so they are imported by name.
 """
 
 from __future__ import annotations
 
-import importlib
 import os
 import sys
 import threading
-import time
+from collections.abc import Callable
+from importlib import import_module
 
 import msgspec
+from msgspec.structs import astuple
 
-from bench.client import Item, Producer, cpu_s, handled, open_tally, send
-from bench.messages import MAX_ATTEMPTS, WARM_UP, Produced, ProducerConfig, WorkerConfig, trace_headers
+from bench.client import Item, Producer, handled, open_tally, send, time_worker
+from bench.messages import MAX_ATTEMPTS, ProducerConfig, WorkerConfig, trace_headers
 
-address, role, config_json = sys.argv[1:]
-# Celery is not a dependency of the project, so the type checker cannot resolve it.
-app = importlib.import_module("celery").Celery(broker=f"redis://{address}")
-app.conf.update(task_acks_late=True, task_ignore_result=True, worker_prefetch_multiplier=128)
+Client = tuple[Callable[[Item], object], Callable[[], object]]
+"""A function that adds a job, and one that runs a worker."""
+
+_lock = threading.Lock()
 
 
 def handle(producer: int, n: int, due_ns: int, pad: str) -> None:
-    handled.add(Item(producer, n, due_ns, pad))
+    with _lock:
+        handled.add(Item(producer, n, due_ns, pad))
 
 
-task = app.task(handle, name="item", autoretry_for=(Exception,), max_retries=MAX_ATTEMPTS - 1)
+def use_celery(url: str) -> Client:
+    app = import_module("celery").Celery(broker=url)
+    app.conf.update(task_acks_late=True, task_ignore_result=True, worker_prefetch_multiplier=128)
+    task = app.task(handle, name="item", autoretry_for=(Exception,), max_retries=MAX_ATTEMPTS - 1)
+    return (
+        lambda item: task.apply_async(astuple(item), headers=trace_headers()),
+        lambda: app.WorkController(pool="solo", concurrency=1, without_mingle=True, without_gossip=True).start(),
+    )
 
 
-def produce(config: ProducerConfig) -> None:
-    producer = Producer(config)
+def use_dramatiq(url: str) -> Client:
+    dramatiq, broker = import_module("dramatiq"), import_module("dramatiq.brokers.redis").RedisBroker(url=url)
+    actor = dramatiq.actor(handle, broker=broker, max_retries=MAX_ATTEMPTS - 1)
 
-    def add(n: int) -> int:
-        item = producer.item(n, time.monotonic_ns())
-        task.apply_async(msgspec.structs.astuple(item), headers=trace_headers())
-        return (time.monotonic_ns() - item.due_ns) // 1_000
+    def work() -> None:
+        dramatiq.Worker(broker).start()
+        threading.Event().wait()
 
-    for n in range(8):
-        add(WARM_UP + n)
-    send("ready")
-    input()
-    cpu, began = cpu_s(), time.monotonic_ns()
-    ack_us = [add(n) for n in range(config.jobs)]
-    send(Produced(len(ack_us), began, time.monotonic_ns(), cpu_s() - cpu, ack_us))
+    return lambda item: actor.send_with_options(args=astuple(item), **trace_headers()), work
 
 
 def report_to_harness() -> None:
     try:
-        send("ready")
-        input()
-        cpu = cpu_s()
-        input()
-        send(handled.results(cpu_s() - cpu))
+        send(handled.results(time_worker()))
     finally:
         os._exit(0)
 
 
-if role == "producer":
-    produce(msgspec.json.decode(config_json, type=ProducerConfig))
-else:
-    with open_tally(msgspec.json.decode(config_json, type=WorkerConfig)):
-        threading.Thread(target=report_to_harness).start()
-        app.WorkController(pool="solo", concurrency=1, without_mingle=True, without_gossip=True).start()
+def main() -> None:
+    library, address, role, config = sys.argv[1:]
+    add, work = {"celery": use_celery, "dramatiq": use_dramatiq}[library](f"redis://{address}")
+    if role == "producer":
+        Producer(msgspec.json.decode(config, type=ProducerConfig)).produce_blocking(add)
+        return
+    with open_tally(msgspec.json.decode(config, type=WorkerConfig)):
+        threading.Thread(target=report_to_harness, daemon=True).start()
+        work()
+
+
+if __name__ == "__main__":
+    main()

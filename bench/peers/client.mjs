@@ -7,6 +7,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 const QUEUE = "bench";
 const MAX_ATTEMPTS = 5;
 const WARM_UP = 2 ** 31;
+const WARM_UP_INFLIGHT = 8;
 const [library, address, role, configJson] = process.argv.slice(2);
 const config = JSON.parse(configJson);
 const [host, port] = address.split(":");
@@ -18,10 +19,14 @@ const nowNs = () => Number(process.hrtime.bigint());
 const microsSince = (ns) => Math.round((nowNs() - ns) / 1e3);
 const groupOf = (item) => `${config.index}-${item.n % (config.groups || WARM_UP)}`;
 
+function traceparent() {
+  const id = randomUUID().replaceAll("-", "");
+  return `00-${id}-${id.slice(16)}-01`;
+}
+
 // The options of the standard job. BullMQ keeps trace context in `telemetry.metadata`.
 function jobOptions() {
-  const id = randomUUID().replaceAll("-", "");
-  const headers = { traceparent: `00-${id}-${id.slice(16)}-01` };
+  const headers = { traceparent: traceparent() };
   return library === "anvilmq"
     ? { attempts: MAX_ATTEMPTS, headers }
     : { attempts: MAX_ATTEMPTS, telemetry: { metadata: JSON.stringify(headers) } };
@@ -61,12 +66,50 @@ async function useGroupMq(autoBatch) {
   return { add, grouped: add, work: (handler) => new Worker({ queue, handler, concurrency: config.concurrency }) };
 }
 
+// These are the settings that Graphile Worker's performance page recommends. Its address is a connection string.
+async function useGraphile() {
+  const { Logger, makeWorkerUtils, run } = await import("graphile-worker");
+  const batching = { localQueue: { size: 500 }, completeJobBatchDelay: 0, failJobBatchDelay: 0 };
+  const worker = { connectionString: address, concurrentJobs: 24, maxPoolSize: 25, ...batching };
+  const options = { preset: { worker }, logger: new Logger(() => () => {}) };
+  const utils = await makeWorkerUtils(options);
+  await utils.migrate();
+  const spec = { maxAttempts: MAX_ATTEMPTS };
+  return {
+    add: ([item]) => utils.addJob("item", item, spec),
+    bulk: (items) => utils.addJobs(items.map((payload) => ({ identifier: "item", payload, ...spec }))),
+    work: (handler) => run({ ...options, crontab: "", taskList: { item: (data) => handler({ data }) } }),
+  };
+}
+
+// A work queue stream with one shared pull consumer. A bulk add publishes its messages concurrently.
+async function useNats() {
+  const [{ connect, headers }, api] = await Promise.all([import("@nats-io/transport-node"), import("@nats-io/jetstream")]);
+  const manager = await api.jetstreamManager(await connect({ servers: address }));
+  const stream = manager.jetstream();
+  await manager.streams.add({ name: QUEUE, subjects: [QUEUE], retention: "workqueue", storage: "file" });
+  function publish(item) {
+    const options = { headers: headers(), timeout: 60_000 };
+    options.headers.set("traceparent", traceparent());
+    return stream.publish(QUEUE, JSON.stringify(item), options);
+  }
+  async function work(handler) {
+    await manager.consumers.add(QUEUE, { durable_name: QUEUE, ack_policy: "explicit", max_deliver: MAX_ATTEMPTS });
+    const consumer = await stream.consumers.get(QUEUE, QUEUE);
+    const callback = (message) => void handler({ data: message.json() }).then(() => message.ack());
+    await consumer.consume({ max_messages: config.concurrency, callback });
+  }
+  return { add: ([item]) => publish(item), bulk: (items) => Promise.all(items.map(publish)), work };
+}
+
 const retention = config.keep_completed ? { removeOnComplete: { count: config.keep_completed } } : {};
 const client = await {
   anvilmq: async () => useQueueApi(await import("@anvilmq/client"), address),
   bullmq: async () => useQueueApi(await import("bullmq"), redisOptions, retention),
   groupmq: () => useGroupMq(false),
   "groupmq-batched": () => useGroupMq(true),
+  graphile: useGraphile,
+  nats: useNats,
 }[library]();
 
 async function produce() {
@@ -83,8 +126,9 @@ async function produce() {
   }
 
   async function addSequentially() {
+    const add = config.mode === "blocking" ? client.add : client[config.mode];
     const size = config.mode === "bulk" || config.mode === "flow" ? config.batch : 1;
-    while (next < config.jobs) await send(client[config.mode], Math.min(size, config.jobs - next), nowNs());
+    while (next < config.jobs) await send(add, Math.min(size, config.jobs - next), nowNs());
   }
 
   async function addAtRate() {
@@ -98,7 +142,10 @@ async function produce() {
     await Promise.all(calls);
   }
 
-  for (let n = 0; n < 8; n++) await client.add([item(WARM_UP + n, nowNs())]);
+  for (let first = 0; first < config.warm_up; first += WARM_UP_INFLIGHT) {
+    const length = Math.min(WARM_UP_INFLIGHT, config.warm_up - first);
+    await Promise.all(Array.from({ length }, (_, n) => client.add([item(WARM_UP + first + n, nowNs())])));
+  }
   console.log("ready");
   await commands.next();
   const [cpu, began_ns] = [process.cpuUsage(), nowNs()];

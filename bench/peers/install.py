@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import functools
 import json
+import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
+from tools.cluster import packages
+
 _SOURCE = Path(__file__).resolve().parent
 _ROOT = _SOURCE.parents[1]
 _BUILD = _ROOT / "build/peers"
-_CELERY_VERSION = "5.7.0"
+_PYTHON_PEERS = {"celery": "5.7.0", "dramatiq": "2.2.1"}
+_used_servers: set[str] = set()
 
 
 @functools.cache
 def node_script() -> Path:
-    """Install BullMQ and GroupMQ, and return the benchmark client."""
+    """Install the Node.js peers, and return the benchmark client."""
     _BUILD.mkdir(parents=True, exist_ok=True)
     shutil.copy(_SOURCE / "package.json", _BUILD)
     _npm(_BUILD, "install", "--ignore-scripts")
@@ -33,8 +37,8 @@ def node_client() -> None:
     _npm(node_script().parent, "install", "--ignore-scripts", "--no-save", str(source))
 
 
-def celery() -> Path:
-    return python_packages("celery", f"celery[redis]=={_CELERY_VERSION}", "hiredis")
+def redis_library(name: str) -> Path:
+    return python_packages(name, f"{name}[redis]=={_PYTHON_PEERS[name]}", "hiredis")
 
 
 @functools.cache
@@ -45,22 +49,24 @@ def python_packages(name: str, *requirements: str) -> Path:
     return target
 
 
-def redis_server() -> str:
-    prefix = _BUILD / "redis"
-    if installed := shutil.which("redis-server") or shutil.which(str(prefix / "bin/redis-server")):
-        return installed
-    if not shutil.which("micromamba"):
-        sys.exit("error: the comparison needs Redis; put redis-server or micromamba on PATH")
-    subprocess.run(["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", "redis-server"], check=True)
-    return str(prefix / "bin/redis-server")
+def server(program: str) -> str:
+    """Return the path of a server, installing the conda-forge package of the same name if necessary."""
+    if not (path := shutil.which(program)):
+        if not shutil.which("micromamba"):
+            sys.exit(f"error: the comparison needs {program}; put it or micromamba on PATH")
+        packages.install_from_conda(_BUILD / program, program)
+        path = str(_BUILD / program / "bin" / program)
+    _used_servers.add(path)
+    return path
 
 
 def versions() -> str:
-    packages = json.loads(node_script().with_name("package.json").read_text())["dependencies"]
-    node = subprocess.check_output(["node", "--version"], text=True).strip()
-    redis = subprocess.check_output([redis_server(), "--version"], text=True).partition("v=")[2].split()[0]
-    programs = {**packages, "celery": _CELERY_VERSION, "node": node.lstrip("v"), "redis": redis}
-    return ", ".join(f"{name} {version}" for name, version in programs.items())
+    """Describe the peers' packages, and the servers that this run has used."""
+    found = json.loads(node_script().with_name("package.json").read_text())["dependencies"] | _PYTHON_PEERS
+    for program in ("node", *sorted(_used_servers)):
+        output = subprocess.check_output([program, "--version"], text=True)
+        found[Path(program).name] = re.findall(r"\d+\.\d+\.\d+", output)[0]
+    return ", ".join(f"{name} {version}" for name, version in found.items())
 
 
 def _npm(directory: Path, *arguments: str) -> None:

@@ -1,4 +1,4 @@
-"""Starts AnvilMQ and Procrastinate in empty schemas of one PostgreSQL server."""
+"""Starts AnvilMQ, Graphile Worker and Procrastinate with empty tables on one PostgreSQL server."""
 
 from __future__ import annotations
 
@@ -65,6 +65,20 @@ class _Procrastinate(_UsesPostgres):
         return count
 
 
+class _Graphile(_UsesPostgres):
+    def __init__(self, url: str) -> None:
+        self.url = url
+        self.client_command = ("node", str(install.node_script()), "graphile", url)
+
+    def pids(self) -> dict[int, str]:
+        return {}
+
+
+@contextmanager
+def graphile(_directory: Path) -> Iterator[Server]:
+    yield _Graphile(database_server().create_database())
+
+
 @contextmanager
 def broker_on_postgres(directory: Path) -> Iterator[Broker]:
     with database_server().schema() as url:
@@ -75,7 +89,7 @@ def broker_on_postgres(directory: Path) -> Iterator[Broker]:
 
 
 @contextmanager
-def procrastinate() -> Iterator[Server]:
+def procrastinate(_directory: Path) -> Iterator[Server]:
     with database_server().schema() as url, psycopg.connect(url, autocommit=True) as connection:
         connection.execute((_install() / "procrastinate/sql/schema.sql").read_bytes())
         yield _Procrastinate(url, connection)

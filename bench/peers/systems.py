@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
+import re
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
@@ -11,8 +14,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.broker import Broker, Server
-from bench.peers import install
+from bench.peers import install, on_postgres
+from bench.peers.workloads import MODES
 from tests.support.broker_process import free_ports
+
+_START_TIMEOUT_S = 30
+_READY = re.compile("Ready to accept connections|Server is ready")
+_SINGLE = ("add", "blocking", "rate")
+_BULK = (*_SINGLE, "bulk")
 
 
 class System(NamedTuple):
@@ -21,10 +30,12 @@ class System(NamedTuple):
     title: str
     start: Callable[[Path], AbstractContextManager[Server]]
     max_jobs: int = sys.maxsize
+    modes: tuple[str, ...] = MODES
+    is_fast_in_bulk: bool = False
 
 
-class Redis(Server):
-    """A running Redis server. Reports label it "engine", like the process that owns AnvilMQ's database."""
+class Peer(Server):
+    """A running Redis or NATS server. Reports label it "engine", like the process that owns AnvilMQ's database."""
 
     def __init__(self, pid: int, url: str, library: str) -> None:
         self._pid = pid
@@ -42,8 +53,13 @@ def _with_node_client(directory: Path) -> Broker:
     return broker
 
 
-@contextmanager
-def _on_redis(library: str, appendfsync: str, directory: Path) -> Iterator[Redis]:
+def _with_stubs(directory: Path) -> Broker:
+    broker = Broker(directory)
+    broker.client_command = (sys.executable, "-m", "bench.peers.stub_client")
+    return broker
+
+
+def _on_redis(library: str, appendfsync: str, directory: Path) -> AbstractContextManager[Server]:
     (port,) = free_ports(1)
     settings = {
         "bind": "127.0.0.1",
@@ -53,19 +69,35 @@ def _on_redis(library: str, appendfsync: str, directory: Path) -> Iterator[Redis
         "appendfsync": appendfsync,
         "maxmemory-policy": "noeviction",
     }
-    command = [install.redis_server(), *(part for name, value in settings.items() for part in (f"--{name}", value))]
-    with subprocess.Popen(command, cwd=directory, stdout=subprocess.PIPE, text=True) as redis:
+    flags = [part for name, value in settings.items() for part in (f"--{name}", value)]
+    return _serve([install.server("redis-server"), *flags], directory, port, library)
+
+
+def _on_nats(sync_interval: str, directory: Path) -> AbstractContextManager[Server]:
+    (port,) = free_ports(1)
+    settings = {"listen": f"127.0.0.1:{port}", "jetstream": {"store_dir": ".", "sync_interval": sync_interval}}
+    (directory / "nats.conf").write_text(json.dumps(settings))
+    return _serve([install.server("nats-server"), "--config", "nats.conf"], directory, port, "nats")
+
+
+@contextmanager
+def _serve(command: list[str], directory: Path, port: int, library: str) -> Iterator[Server]:
+    log, deadline = directory / "server.log", time.monotonic() + _START_TIMEOUT_S
+    with log.open("w") as output, subprocess.Popen(command, cwd=directory, stdout=output, stderr=output) as server:
         try:
-            if not any("Ready to accept connections" in line for line in redis.stdout or ()):
-                raise RuntimeError(f"Redis exited with exit code {redis.wait()}")
-            yield Redis(redis.pid, f"127.0.0.1:{port}", library)
+            while not _READY.search(log.read_text()):
+                if server.poll() is not None or time.monotonic() > deadline:
+                    raise RuntimeError(f"{command[0]} did not start:\n{log.read_text()}")
+                time.sleep(0.02)
+            yield Peer(server.pid, f"127.0.0.1:{port}", library)
         finally:
-            redis.terminate()
+            server.kill()
 
 
 def _client_command(library: str, url: str) -> tuple[str, ...]:
-    if library == "celery":
-        return "env", f"PYTHONPATH={install.celery()}", sys.executable, "-m", "bench.peers.celery_client", url
+    if library in ("celery", "dramatiq"):
+        path = f"PYTHONPATH={install.redis_library(library)}"
+        return "env", path, sys.executable, "-m", "bench.peers.blocking_client", library, url
     return "node", str(install.node_script()), library, url
 
 
@@ -73,10 +105,20 @@ OURS = ("python", "node")
 SYSTEMS = {
     "python": System("AnvilMQ, Python", Broker),
     "node": System("AnvilMQ, Node.js", _with_node_client),
-    "bullmq": System("BullMQ", partial(_on_redis, "bullmq", "everysec")),
-    "bullmq-always": System("BullMQ, always", partial(_on_redis, "bullmq", "always")),
-    "groupmq": System("GroupMQ", partial(_on_redis, "groupmq", "everysec")),
-    "groupmq-always": System("GroupMQ, always", partial(_on_redis, "groupmq", "always")),
-    "groupmq-batched": System("GroupMQ, autoBatch", partial(_on_redis, "groupmq-batched", "everysec")),
-    "celery": System("Celery", partial(_on_redis, "celery", "everysec"), max_jobs=3_000),
+    "stubs": System("AnvilMQ, stubs only", _with_stubs, 5_000, ("add", "rate")),
+    "bullmq": System("BullMQ", partial(_on_redis, "bullmq", "everysec"), modes=(*_BULK, "flow")),
+    "bullmq-always": System("BullMQ, always", partial(_on_redis, "bullmq", "always"), modes=(*_BULK, "flow")),
+    **{
+        key: System(title, partial(_on_redis, library, appendfsync), modes=(*_SINGLE, "grouped"))
+        for key, title, library, appendfsync in (
+            ("groupmq", "GroupMQ", "groupmq", "everysec"),
+            ("groupmq-always", "GroupMQ, always", "groupmq", "always"),
+            ("groupmq-batched", "GroupMQ, autoBatch", "groupmq-batched", "everysec"),
+        )
+    },
+    "graphile": System("Graphile Worker", on_postgres.graphile, 3_000, _BULK, is_fast_in_bulk=True),
+    "nats": System("NATS JetStream", partial(_on_nats, "2m"), modes=_BULK),
+    "nats-always": System("NATS JetStream, always", partial(_on_nats, "always"), 5_000, _BULK),
+    "celery": System("Celery", partial(_on_redis, "celery", "everysec"), 3_000, ("add", "blocking")),
+    "dramatiq": System("Dramatiq", partial(_on_redis, "dramatiq", "everysec"), 3_000, ("add", "blocking")),
 }

@@ -20,20 +20,33 @@ class Workload(NamedTuple):
     compared: tuple[str, ...] = ("rate",)
 
 
-_ONE_PAIR = Load("add", jobs=30_000, payload=1024, producers=1, workers=1, concurrency=100)
-_FOUR_PAIRS = replace(_ONE_PAIR, producers=4, workers=4, concurrency=50)
+MODES = ("add", "blocking", "rate", "bulk", "grouped", "flow")
+WARM_UP_JOBS = 1_000
+_ONE_PAIR = Load("add", jobs=30_000, payload=1024, producers=1, workers=1, concurrency=100, warm_up=WARM_UP_JOBS)
+_FOUR_PAIRS = replace(_ONE_PAIR, producers=4, workers=4, concurrency=50, warm_up=WARM_UP_JOBS // 4)
+_SEQUENTIAL = replace(_ONE_PAIR, jobs=1_500)
+_OTHERS = ("graphile", "nats", "nats-always")
 _BULLMQ = ("bullmq", "bullmq-always")
 _OPEN_LOOP_S = 5
 
 WORKLOADS = {
+    "sequential": Workload("One add at a time, 2 clients", _SEQUENTIAL, (*_BULLMQ, *_OTHERS, "stubs", "baseline")),
+    "blocking": Workload(
+        "One blocking add at a time, 2 clients",
+        replace(_SEQUENTIAL, mode="blocking"),
+        ("bullmq-always", "celery", "dramatiq", "baseline"),
+    ),
     "single": Workload(
-        "Single adds, 64 in flight, 2 clients", replace(_ONE_PAIR, inflight=64), (*_BULLMQ, "groupmq", "celery")
+        "Single adds, 64 in flight, 2 clients",
+        replace(_ONE_PAIR, inflight=64),
+        (*_BULLMQ, "groupmq", *_OTHERS, "stubs", "baseline"),
+        ("rate", "p99_ms"),
     ),
     "single-8": Workload("Single adds, 64 in flight, 8 clients", replace(_FOUR_PAIRS, inflight=16), ("bullmq",)),
     "single-deep": Workload(
         "Single adds, 512 in flight, 2 clients", replace(_ONE_PAIR, inflight=512, concurrency=300), ("bullmq",)
     ),
-    "bulk": Workload("Bulk adds of 100, 2 clients", replace(_ONE_PAIR, mode="bulk"), _BULLMQ),
+    "bulk": Workload("Bulk adds of 100, 2 clients", replace(_ONE_PAIR, mode="bulk"), (*_BULLMQ, *_OTHERS)),
     "bulk-8": Workload("Bulk adds of 100, 8 clients", replace(_FOUR_PAIRS, mode="bulk"), ("bullmq",)),
     "groups": Workload(
         "500 ordered groups, 8 clients",
@@ -58,12 +71,12 @@ WORKLOADS = {
     "latency": Workload(
         "One job every 10 ms, 2 clients",
         replace(_ONE_PAIR, mode="rate", rate=100, jobs=300, concurrency=16),
-        ("bullmq-always", "baseline"),
+        ("bullmq-always", "graphile", "nats-always", "stubs", "baseline"),
         ("p50_ms", "cpu_us"),
     ),
     "memory": Workload(
         "1,000,000 waiting jobs",
-        replace(_ONE_PAIR, mode="bulk", jobs=1_000_000, batch=500, inflight=2, workers=0),
+        replace(_ONE_PAIR, mode="bulk", jobs=1_000_000, batch=500, inflight=2, workers=0, warm_up=8),
         ("bullmq",),
         ("rss_mib",),
     ),
@@ -77,7 +90,7 @@ COLUMNS = [
     report.Column("rss_mib", "server MiB"),
     report.Column("startup", "startup ÷ empty", 2),
     report.Column("cpu_us", "CPU µs/job"),
-    report.Column("engine", "engine or Redis"),
+    report.Column("engine", "engine or server"),
     report.Column("gateway", "gateway"),
     report.Column("producers", "producers"),
     report.Column("workers", "workers"),

@@ -1,8 +1,8 @@
-"""Compares the PostgreSQL store with Procrastinate on the same server and with the libSQL store, in alternating runs.
+"""Compares the PostgreSQL store with Procrastinate, Graphile Worker and the libSQL store, in alternating runs.
 
-Every system gets the same number of producer processes, worker processes and worker slots, flushes every commit, and
-keeps its completed jobs. AnvilMQ also runs its broker on the same machine. The server has default settings,
-and its files are in TMPDIR.
+Every system gets the same number of producer and worker processes, and flushes every commit. Graphile Worker has its
+recommended 24 slots and deletes completed jobs. The others have equal slots and keep them. AnvilMQ also runs its broker
+on the same machine. They share one server with default settings, whose files are in TMPDIR.
 """
 
 from __future__ import annotations
@@ -12,16 +12,17 @@ import sys
 
 from bench import harness, report
 from bench.broker import Broker
+from bench.peers.on_postgres import PROCRASTINATE_VERSION, broker_on_postgres, graphile, procrastinate
 from bench.peers.systems import System
-from bench.peers.workloads import figures
-from bench.postgres.systems import PROCRASTINATE_VERSION, broker_on_postgres, procrastinate
+from bench.peers.workloads import WARM_UP_JOBS, figures
 
 NAME = "postgres"
-ABOUT = "throughput on PostgreSQL beside Procrastinate and libSQL"
+ABOUT = "throughput on PostgreSQL beside Procrastinate, Graphile Worker and libSQL"
 
 _INFLIGHT = {"add": 64, "bulk": 1}
 _TITLES = {"add": "Single adds, 64 in flight per producer", "bulk": "Bulk adds of 100"}
 _PROCRASTINATE_JOBS = 1_000
+_GRAPHILE_JOBS = {"add": 3_000, "bulk": sys.maxsize}
 _COLUMNS = [
     report.Column("rate", "jobs/s"),
     report.Column("cpu_us", "CPU µs/job"),
@@ -46,7 +47,8 @@ def run(options: argparse.Namespace) -> list[report.Result]:
 def _compare(mode: str, options: argparse.Namespace) -> report.Result:
     systems: list[System] = [
         System("AnvilMQ on PostgreSQL", broker_on_postgres),
-        System(f"Procrastinate {PROCRASTINATE_VERSION}", lambda _: procrastinate(), _PROCRASTINATE_JOBS),
+        System(f"Procrastinate {PROCRASTINATE_VERSION}", procrastinate, _PROCRASTINATE_JOBS),
+        System("Graphile Worker", graphile, _GRAPHILE_JOBS[mode]),
         System("AnvilMQ on libSQL", Broker),
     ]
     cases = [report.Case(system.title, []) for system in systems]
@@ -70,6 +72,7 @@ def _measure(system: System, mode: str, options: argparse.Namespace) -> dict[str
         workers=options.pairs,
         inflight=_INFLIGHT[mode],
         concurrency=options.concurrency,
+        warm_up=min(WARM_UP_JOBS, system.max_jobs // 10) // options.pairs,
     )
     with harness.temporary_directory(options.directory) as directory, system.start(directory) as server:
         return figures(load, harness.measure_server(load, directory, server)) | {

@@ -11,14 +11,13 @@ import asyncio
 import importlib
 import logging
 import sys
-import time
 from typing import Any
 
 import msgspec
 from msgspec.structs import asdict
 
-from bench.client import Item, Producer, cpu_s, handled, open_tally, send
-from bench.messages import MAX_ATTEMPTS, QUEUE, WARM_UP, Produced, ProducerConfig, WorkerConfig
+from bench.client import Item, Producer, handled, in_daemon_thread, open_tally, send, time_worker
+from bench.messages import MAX_ATTEMPTS, QUEUE, ProducerConfig, WorkerConfig
 
 # Procrastinate is not a dependency of the project, so the type checker cannot resolve it.
 procrastinate = importlib.import_module("procrastinate")
@@ -38,30 +37,30 @@ def create_app(url: str, max_connections: int) -> Any:
 
 
 class DeferringProducer(Producer):
-    async def produce(self, url: str) -> None:
-        async with create_app(url, _DEFAULT_POOL_SIZE).open_async() as app:
+    def __init__(self, config: ProducerConfig, url: str) -> None:
+        super().__init__(config)
+        self._app = create_app(url, _DEFAULT_POOL_SIZE)
 
-            async def defer(items: list[Item]) -> None:
-                await app.tasks["item"].batch_defer_async(*map(asdict, items))
+    async def add(self, payload: Item) -> None:
+        await self._defer([payload])
 
-            await defer([self.item(WARM_UP + n, time.monotonic_ns()) for n in range(8)])
-            send("ready")
-            await asyncio.to_thread(input)
-            cpu, began = cpu_s(), time.monotonic_ns()
-            await self._saturate(self._config.batch if self._config.mode == "bulk" else 1, defer)
-            await app.connector.execute_query_async("ANALYZE procrastinate_jobs")
-            send(Produced(len(self.ack_us), began, time.monotonic_ns(), cpu_s() - cpu, self.ack_us.tolist()))
+    async def produce(self) -> None:
+        async with self._app.open_async():
+            await super().produce()
+
+    async def run(self) -> None:
+        await self._saturate(self._config.batch if self._config.mode == "bulk" else 1, self._defer)
+        await self._app.connector.execute_query_async("ANALYZE procrastinate_jobs")
+
+    async def _defer(self, items: list[Item]) -> None:
+        await self._app.tasks["item"].batch_defer_async(*map(asdict, items))
 
 
 async def work(url: str, config: WorkerConfig) -> None:
     with open_tally(config):
         async with create_app(url, config.concurrency + 1).open_async() as app, asyncio.TaskGroup() as tasks:
             worker = tasks.create_task(app.run_worker_async(concurrency=config.concurrency))
-            send("ready")
-            await asyncio.to_thread(input)
-            cpu = cpu_s()
-            await asyncio.to_thread(input)
-            send(handled.results(cpu_s() - cpu))
+            send(handled.results(await in_daemon_thread(time_worker)))
             worker.cancel()
 
 
@@ -69,7 +68,7 @@ def main() -> None:
     logging.getLogger("procrastinate").setLevel(logging.ERROR)
     url, role, config = sys.argv[1:]
     if role == "producer":
-        asyncio.run(DeferringProducer(msgspec.json.decode(config, type=ProducerConfig)).produce(url))
+        asyncio.run(DeferringProducer(msgspec.json.decode(config, type=ProducerConfig), url).produce())
     else:
         asyncio.run(work(url, msgspec.json.decode(config, type=WorkerConfig)))
 
