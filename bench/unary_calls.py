@@ -17,10 +17,12 @@ from bench.peers import stub_client
 NAME = "p15"
 ABOUT = "CPU time of the broker per unary call, with 50 calls in flight"
 _CALLS: Final = ("AddJob", "GetJob", "UpdateJob", "ClaimJobs", "SettleJobs")
+_COMMITS: Final = "anvilmq_store_commit_seconds_count"
 _COLUMNS: Final = [
     report.Column("broker", "broker µs/call"),
     report.Column("engine", "engine"),
     report.Column("gateway", "gateway"),
+    report.Column("commits", "commits/call", 2),
     report.Column("rate", "calls/s"),
     report.Column("ratio", "÷ baseline", 2),
 ]
@@ -58,10 +60,12 @@ async def _measure(broker: Broker, options: argparse.Namespace) -> dict[str, dic
             while (index := next(indexes)) < options.calls:
                 responses.append(await call(**fields(index)))
 
+        commits = broker.counted(_COMMITS)
         before, began = broker.cpu_s(), time.monotonic()
         await asyncio.gather(*(repeat() for _ in range(options.inflight)))
         spent = {part: (now - before[part]) / options.calls * 1e6 for part, now in broker.cpu_s().items()}
         figures[name] = spent | {"broker": sum(spent.values()), "rate": options.calls / (time.monotonic() - began)}
+        figures[name]["commits"] = (broker.counted(_COMMITS) - commits) / options.calls
         return responses
 
     payload = b'"%s"' % (b"x" * (options.payload - 2))

@@ -21,7 +21,7 @@ from anvilmq_broker.domain.messages.attempts import Claimed
 from anvilmq_broker.domain.messages.demand import Demand, GetDemand
 from anvilmq_broker.domain.messages.events import ReadEvents
 from anvilmq_broker.domain.messages.flows import AddFlows
-from anvilmq_broker.domain.messages.jobs import WaitJob
+from anvilmq_broker.domain.messages.jobs import GetJob, WaitJob
 from anvilmq_broker.domain.messages.maintenance import FollowClock, Info, Pruned
 from anvilmq_broker.domain.messages.schedulers import Reanchored
 from anvilmq_broker.domain.messages.storage import StorageQuery
@@ -39,7 +39,7 @@ from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.engine.waits import Watch
 from anvilmq_broker.engine.zero_series import with_zero_series
 from anvilmq_broker.ipc import link
-from anvilmq_broker.ipc.server import Hub
+from anvilmq_broker.ipc.server import Hub, Peer
 from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store import protocol
 
@@ -47,6 +47,8 @@ MAX_ITEMS: Final = 1_000
 """Maximum number of jobs and settlements per batch. The last command may take the batch over this limit."""
 MAX_APPLY_MS: Final = 20
 """Time budget for each phase of an iteration: applying commands, dispatching jobs and running queries."""
+MAX_JOBS_PER_READ: Final = 8
+"""Maximum number of GetJob queries that share statements. Each response can take a few megabytes."""
 MAX_WAIT_MS: Final = 10_000
 """An idle engine wakes this often, so that it notices when the wall clock jumps forward."""
 IDLE_MS: Final = 1_000
@@ -435,7 +437,7 @@ class Engine:
             return
         began, now_ms = self._clock.monotonic_ms(), self._time.now_ms()
         for _ in range(len(memory.queries)):
-            if not self._in_time(began):
+            if not memory.queries or not self._in_time(began):
                 break
             peer, call, query = memory.queries.popleft()
             if peer.closed:
@@ -445,6 +447,9 @@ class Engine:
                 continue
             if isinstance(query, StorageQuery):
                 self._storage.execute(peer, call, query, now_ms)
+                continue
+            if isinstance(query, GetJob):
+                self._get_jobs(peer, {call: query}, now_ms)
                 continue
             response = self._reader.execute(query, now_ms)
             if isinstance(response, Info):
@@ -456,6 +461,18 @@ class Engine:
             else:
                 peer.send(link.encode_response(call, response))
         self._hub.flush()
+
+    def _get_jobs(self, peer: Peer, calls: dict[int, GetJob], now_ms: int) -> None:
+        """Answer a GetJob query together with those from the same gateway that directly follow it."""
+        waiting = self.memory.queries
+        while waiting and len(calls) < MAX_JOBS_PER_READ:
+            next_peer, call, query = waiting[0]
+            if next_peer is not peer or not isinstance(query, GetJob):
+                break
+            waiting.popleft()
+            calls[call] = query
+        for call, response in zip(calls, self._reader.get_jobs(list(calls.values()), now_ms), strict=True):
+            peer.send(link.encode_response(call, response))
 
     def _run_maintenance(self, wrote: bool) -> None:
         mono = self._clock.monotonic_ms()

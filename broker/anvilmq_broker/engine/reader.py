@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
 import msgspec
@@ -74,6 +74,10 @@ class Reader:
                 return self._annotate_schedulers(self._store.query(query, now_ms))
             case _:
                 return self._store.query(query, now_ms)
+
+    def get_jobs(self, queries: Sequence[GetJob], now_ms: int) -> list[QueryResult]:
+        """Like `execute`, for several jobs."""
+        return [self._annotate_job(response) for response in self._store.get_jobs(queries, now_ms)]
 
     def must_wait(self, query: WaitJob, response: QueryResult) -> bool:
         """Return whether the job is unfinished and the caller asked to wait for it."""

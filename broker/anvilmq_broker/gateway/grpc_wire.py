@@ -85,6 +85,8 @@ class GrpcWire:
         message = await self._intake.read(self._receive, self._lane, self.source)
         if message is None:
             raise required("request")
+        if len(message) <= SMALL_REQUEST_BYTES:
+            await self._intake.join_convoy(self._lane)
         return message
 
     async def read_query(self) -> bytes:

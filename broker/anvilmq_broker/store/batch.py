@@ -91,7 +91,7 @@ _HANDLERS: dict[type, Handler] = {
     group_messages.ResumeGroup: _each(group_controls.resume),
     group_messages.UpdateGroup: _each(group_controls.update),
     group_messages.LimitGroup: _each(group_controls.limit_for),
-    UpdateJob: _each(edits.update_job),
+    UpdateJob: edits.update_jobs,
     PromoteJob: _each(edits.promote_job),
     BulkBatch: _each(queue_removal.run_batch),
     AddFlows: flows.add,

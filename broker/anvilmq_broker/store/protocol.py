@@ -20,6 +20,7 @@ from anvilmq_broker.domain.jobs.job import Change, Job
 from anvilmq_broker.domain.messages.attempts import Delivery, LeaseOptions
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.events import Position
+from anvilmq_broker.domain.messages.jobs import GetJob
 from anvilmq_broker.domain.messages.maintenance import Trim
 from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.messages.workers import HandlerLimits
@@ -404,6 +405,9 @@ class Store(Protocol):
         The engine handles WaitJob, ListWorkers and GetInfo itself. The store does not know about workers, so it reports
         the wait reason NEXT in place of those that depend on workers or the engine.
         """
+
+    def get_jobs(self, queries: Sequence[GetJob], now_ms: int) -> Sequence[QueryResult]:
+        """Like `query`, for several jobs. This costs less than a query for each."""
 
     def has_pending_steps(self) -> bool:
         """Return whether a committed command has left work for RunStep."""

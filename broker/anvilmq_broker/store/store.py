@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 
 from anvilmq_broker.domain.commands import Command, Query, QueryResult
 from anvilmq_broker.domain.errors import StoreError
 from anvilmq_broker.domain.messages.common import LeaseRef
+from anvilmq_broker.domain.messages.jobs import GetJob
 from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.queues.groups import GroupState
@@ -18,7 +20,7 @@ from anvilmq_broker.store.batch import SqlBatch
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.handlers.schedulers import definitions
-from anvilmq_broker.store.queries import conflicts, exports, group_queries, routing
+from anvilmq_broker.store.queries import conflicts, exports, group_queries, job_queries, routing
 
 
 class SqlStore:
@@ -82,10 +84,16 @@ class SqlStore:
         return batch
 
     def query(self, query: Query, now_ms: int) -> QueryResult:
+        return routing.execute(self.cache, self._between_batches(), query, now_ms)
+
+    def get_jobs(self, queries: Sequence[GetJob], now_ms: int) -> Sequence[QueryResult]:
+        return job_queries.get_jobs(self.cache, self._between_batches(), queries, now_ms)
+
+    def _between_batches(self) -> Database:
         db = self._require_open()
         if db.in_transaction:
             raise RuntimeError("cannot run a query while a batch is open")
-        return routing.execute(self.cache, db, query, now_ms)
+        return db
 
     def has_pending_steps(self) -> bool:
         return bool(self.cache.steps.by_id)

@@ -13,6 +13,7 @@ from typing import Final
 
 from anvilmq_broker.gateway.errors import Rejected, low_memory, overloaded
 from anvilmq_broker.gateway.limits import KIB
+from anvilmq_broker.gateway.overload.convoy import Convoy
 from anvilmq_broker.gateway.overload.slots import CallLater, Permit, Slots
 from anvilmq_broker.gateway.overload.usage import Usage
 
@@ -60,6 +61,7 @@ class Intake:
             for lane in Lane
             for sender in _Sender
         }
+        self._convoys = {lane: Convoy(call_later) for lane in Lane}
         self._senders: dict[str, _Sender] = {}
         self._responses = Slots(RESPONSE_SLOTS, usage, call_later)
         self._parser = asyncio.Lock()
@@ -90,6 +92,10 @@ class Intake:
             # The caller parses the message before it yields, so this callback runs after that work.
             asyncio.get_running_loop().call_soon(self._pause_parser, time.perf_counter())
         self.usage.consumed[source] += size
+
+    def join_convoy(self, lane: Lane) -> Awaitable[None]:
+        """Wait briefly for the small requests that are being read in this lane, so that the engine gets them together."""
+        return self._convoys[lane].join(is_last=self._slots[lane, _Sender.SMALL].is_idle)
 
     async def reserve_response(self, source: str) -> Callable[[], None]:
         """Wait for a response slot and hold it until the current task, which also sends the response, finishes.

@@ -54,6 +54,11 @@ class Slots:
             self.waiting -= 1
         return permit
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no call holds a slot, and so none is waiting for one."""
+        return not self._holders
+
     def is_waiting(self, source: str) -> bool:
         """Return whether the connection has a call that is waiting for a slot."""
         return source in self._waiters

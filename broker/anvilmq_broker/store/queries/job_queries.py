@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 
 from anvilmq_broker.domain import rejections
@@ -10,7 +12,7 @@ from anvilmq_broker.domain.jobs import checkpoints, view
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.attempts import LogLine
 from anvilmq_broker.domain.messages.checkpoints import Status
-from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.jobs import AttemptRecord, GetJob, JobFound, ListJobLogs, LogPage, Wait
 from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.store import ready_queue
@@ -24,14 +26,37 @@ from anvilmq_broker.store.queries import (
     queue_queries,
     records,
 )
-from anvilmq_broker.store.rows import checkpoint_rows, group_rows
+from anvilmq_broker.store.rows import checkpoint_rows, group_rows, job_rows
 
 
-def get_job(cache: Cache, db: Database, query: GetJob, now_ms: int) -> JobFound | Rejection:
-    job = records.find_job(cache, db, query.ref)
-    if job is None:
-        return rejections.job_not_found(query.ref)
-    attempts = records.attempts_of(db, job) if query.full or query.wait else []
+def get_jobs(cache: Cache, db: Database, queries: Sequence[GetJob], now_ms: int) -> list[JobFound | Rejection]:
+    """Answer several queries, which share the statements that load the jobs."""
+    loaded = records.load_jobs(cache, db, sorted({query.ref.number for query in queries}))
+    found = {job.ref: (job, labels, node) for job, labels, node in loaded}
+    full = sorted({query.ref.number for query in queries if query.full and query.ref in found})
+    detailed = sorted({query.ref.number for query in queries if (query.full or query.wait) and query.ref in found})
+    bodies = records.bodies_of(db, full) if full else {}
+    attempts = records.attempts_of(db, detailed) if detailed else {}
+
+    def answer(query: GetJob) -> JobFound:
+        job, labels, node = found[query.ref]
+        body = bodies[job.number] if query.full else view.Body(labels=job_rows.unpack_strings(labels))
+        return _describe(cache, db, query, now_ms, job=job, body=body, attempts=attempts.get(job.number, []), node=node)
+
+    return [answer(query) if query.ref in found else rejections.job_not_found(query.ref) for query in queries]
+
+
+def _describe(
+    cache: Cache,
+    db: Database,
+    query: GetJob,
+    now_ms: int,
+    *,
+    job: Job,
+    body: view.Body,
+    attempts: list[AttemptRecord],
+    node: Node | None,
+) -> JobFound:
     wait = _wait(cache, db, job, attempts, now_ms) if query.wait else None
     if wait is not None:
         wait = queue_queries.explain_wait(cache, job.queue, wait, now_ms)
@@ -42,12 +67,11 @@ def get_job(cache: Cache, db: Database, query: GetJob, now_ms: int) -> JobFound 
         if wait is not None and wait.reason is WaitReason.DELAY and job.is_suspended(now_ms):
             pending = [checkpoint for checkpoint in stored if checkpoint.status is Status.PENDING]
             wait = msgspec.structs.replace(wait, reason=WaitReason.SUSPENDED, checkpoints=pending)
-    node = records.node_of(db, job)
     if query.full:
         rules = cache.queues[job.queue].rules
-        record = view.full_record(job, records.body_of(db, job), attempts, rules, wait, node)
+        record = view.full_record(job, body, attempts, rules, wait, node)
         return JobFound(msgspec.structs.replace(record, checkpoints=stored) if stored else record)
-    record = view.record(job, view.Body(labels=records.labels_of(db, job)), node)
+    record = view.record(job, body, node)
     return JobFound(msgspec.structs.replace(record, wait=wait) if wait else record)
 
 

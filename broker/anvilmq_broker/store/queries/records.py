@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
+from collections.abc import Iterable
 from itertools import accumulate
 from typing import Any
 
@@ -48,33 +49,25 @@ def _to_body(row: Row) -> view.Body:
     )  # fmt: skip
 
 
-def labels_of(db: Database, job: Job) -> dict[str, str] | None:
-    """Return the job's labels without loading its payload."""
-    return job_rows.unpack_strings(db.scalar("get_labels", job.number))
-
-
-def attempts_of(db: Database, job: Job) -> list[AttemptRecord]:
-    """Return the job's stored attempts, oldest first."""
-    return _load_attempts(db, [job.number])[job.number]
-
-
-def _load_attempts(db: Database, numbers: list[int]) -> dict[int, list[AttemptRecord]]:
+def attempts_of(db: Database, numbers: list[int]) -> dict[int, list[AttemptRecord]]:
+    """Return each job's stored attempts, oldest first."""
     attempts: dict[int, list[AttemptRecord]] = {number: [] for number in numbers}
     for number, *row in db.run_each("list_attempts", numbers):
         insort(attempts[number], job_rows.to_attempt(row), key=lambda attempt: attempt.start)
     return attempts
 
 
-def node_of(db: Database, job: Job) -> Node | None:
-    """Return the job's position in its flow, if it has one."""
-    return job_rows.to_nodes(db.run_each("nodes_of", [job.number]))[job.number] if job.flow else None
+def nodes_of(db: Database, jobs: Iterable[Job]) -> dict[int, Node]:
+    """Return the positions of the jobs that are in flows."""
+    in_flows = sorted({job.number for job in jobs if job.flow})
+    return job_rows.to_nodes(db.run_each("nodes_of", in_flows)) if in_flows else {}
 
 
 def summaries(cache: Cache, db: Database, numbers: list[int]) -> list[JobRecord]:
     """Load the records of the jobs that exist, in the given order and without payloads, using two statements."""
     by_number = {
         job.number: view.record(job, view.Body(labels=job_rows.unpack_strings(labels)), node)
-        for job, labels, node in _load_jobs(cache, db, numbers)
+        for job, labels, node in load_jobs(cache, db, numbers)
     }
     return [by_number[number] for number in numbers if number in by_number]
 
@@ -85,20 +78,19 @@ def full_records(cache: Cache, db: Database, numbers: list[int], max_bytes: int)
     totals = list(accumulate(sizes[number] for number in numbers))
     numbers = numbers[: bisect_left(totals, max_bytes) + 1]
     bodies = bodies_of(db, numbers)
-    attempts = _load_attempts(db, numbers)
+    attempts = attempts_of(db, numbers)
     by_number = {
         job.number: view.full_record(
             job, bodies[job.number], attempts[job.number], cache.queues[job.queue].rules, node=node
         )
-        for job, _, node in _load_jobs(cache, db, numbers)
+        for job, _, node in load_jobs(cache, db, numbers)
     }
     return [by_number[number] for number in numbers]
 
 
-def _load_jobs(cache: Cache, db: Database, numbers: list[int]) -> list[tuple[Job, Any, Node | None]]:
+def load_jobs(cache: Cache, db: Database, numbers: list[int]) -> list[tuple[Job, Any, Node | None]]:
     """Return each job with its packed labels and its position in a flow."""
     rows = db.run_each("get_labelled_jobs", numbers) if numbers else []
     jobs = [(_as_reported(cache, job_rows.to_job(row[:-1], cache.queue_names.__getitem__)), row[-1]) for row in rows]
-    in_flows = sorted({job.number for job, _ in jobs if job.flow})
-    nodes = job_rows.to_nodes(db.run_each("nodes_of", in_flows)) if in_flows else {}
+    nodes = nodes_of(db, [job for job, _ in jobs])
     return [(job, labels, nodes.get(job.number)) for job, labels in jobs]

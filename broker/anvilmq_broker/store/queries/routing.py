@@ -39,7 +39,7 @@ def execute(cache: Cache, db: Database, query: Query, now_ms: int) -> QueryResul
     """Execute a query. Raise TypeError for queries that the engine must handle itself."""
     match query:
         case GetJob():
-            return job_queries.get_job(cache, db, query, now_ms)
+            return job_queries.get_jobs(cache, db, [query], now_ms)[0]
         case ListJobs():
             return job_listing.list_jobs(cache, db, query, now_ms)
         case ListJobLogs():

@@ -29,8 +29,8 @@ from anvilmq_broker.domain.state import DefinitionType, State
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
-from anvilmq_broker.store.queries.records import labels_of, node_of
-from anvilmq_broker.store.rows import definition_scopes, job_rows, scheduler_results, scheduler_rows
+from anvilmq_broker.store.queries import records
+from anvilmq_broker.store.rows import definition_scopes, scheduler_results, scheduler_rows
 
 PAGE_BYTES: Final = 3 << 20
 """Maximum size of the payloads and parameters on a page. A larger scheduler gets a page to itself."""
@@ -57,9 +57,7 @@ def _recent_runs(cache: Cache, db: Database, scheduler_id: int, last_run: JobRef
     numbers = {last_run.number} if last_run else set()
     for statement in ("recent_ticks", "recent_triggers"):
         numbers.update(number for (number,) in db.run(statement, scheduler_id, _RECENT_RUNS) if number)
-    rows = db.run_each("get_jobs", sorted(numbers)[-_RECENT_RUNS:]) if numbers else []
-    jobs = sorted((job_rows.to_job(row, cache.queue_names.__getitem__) for row in rows), key=lambda job: -job.number)
-    return [view.record(job, view.Body(labels=labels_of(db, job)), node_of(db, job)) for job in jobs]
+    return records.summaries(cache, db, sorted(numbers, reverse=True)[:_RECENT_RUNS])
 
 
 def record(db: Database, definition: Scheduler, now_ms: int) -> SchedulerRecord:

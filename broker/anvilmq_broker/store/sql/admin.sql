@@ -1,22 +1,17 @@
--- name: set_priority_and_revision
+-- name: set_priorities_and_revisions
 -- Save the columns that only UpdateJob changes.
--- params: id int, priority small, revision int
-UPDATE jobs SET priority = :priority, revision = :revision WHERE id = :id;
+-- rows: id int, priority small, revision int
+UPDATE jobs SET priority = :priority, revision = :revision FROM rows WHERE jobs.id = :id;
 
--- name: set_delay_start
--- Record when an edited delay began, or 0 if the edit set an absolute time.
--- params: id int, delayed_at int
-UPDATE jobs SET delayed_at = :delayed_at WHERE id = :id;
+-- name: set_delay_starts
+-- Record when each edited delay began, or 0 if the edit set an absolute time.
+-- rows: id int, delayed_at int
+UPDATE jobs SET delayed_at = :delayed_at FROM rows WHERE jobs.id = :id;
 
--- name: set_payload
--- Replace a job's payload.
--- params: job_id int, data blob
-UPDATE job_bodies SET data = :data WHERE job_id = :job_id;
-
--- name: set_content_type
--- Replace a job's content type. NULL means JSON.
--- params: job_id int, content_type text
-UPDATE job_bodies SET content_type = :content_type WHERE job_id = :job_id;
+-- name: set_content_types
+-- Replace the content types of jobs. NULL means JSON.
+-- rows: job_id int, content_type text
+UPDATE job_bodies SET content_type = :content_type FROM rows WHERE job_bodies.job_id = :job_id;
 
 -- name: get_candidates
 -- Load the columns that filters need, by job ID.

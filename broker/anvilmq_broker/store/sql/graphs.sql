@@ -63,7 +63,7 @@ FROM rows CROSS JOIN edges AS e ON e.parent_id = :id CROSS JOIN jobs AS j ON j.i
 SELECT r.job_id, r.data, r.content_type FROM rows CROSS JOIN results AS r ON r.job_id = :id;
 
 -- name: set_payloads
--- Replace the payloads of steps and items whose references have been resolved.
+-- Replace the payloads of edited jobs, or of steps and items whose references have been resolved.
 -- rows: job_id int, data blob
 UPDATE job_bodies SET data = :data FROM rows WHERE job_bodies.job_id = :job_id;
 

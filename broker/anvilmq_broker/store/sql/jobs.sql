@@ -21,11 +21,6 @@ SELECT b.job_id, length(b.data) + coalesce(length(r.data), 0) + (
 )
 FROM rows CROSS JOIN job_bodies AS b ON b.job_id = :job_id LEFT JOIN results AS r ON r.job_id = b.job_id;
 
--- name: get_labels
--- Get a job's labels.
--- params: job_id int
-SELECT labels FROM job_bodies WHERE job_id = :job_id;
-
 -- name: list_attempts
 -- List the attempts of each job, in no particular order.
 -- each: job_id int

@@ -55,6 +55,8 @@ _TIME_LIMITS: Final = (
 )
 """Selects the limits that a role or server can set. PostgreSQL 16 has no transaction_timeout."""
 
+_MIN_ROWS_TO_START_EARLY: Final = 16
+"""The server starts a write of this size while the engine prepares the next. Smaller ones share a system call."""
 _ROWS_BETWEEN_GROWTH_CHECKS: Final = 2_000
 
 
@@ -289,7 +291,11 @@ class PostgresDatabase(Database):
         formats, returns_rows = self._prepared[name]
         can_defer = not returns_rows and self.in_transaction
         self.pipeline.queue(name, values, formats, expect)
-        return [] if can_defer else self._rows(self.pipeline.sync())
+        if not can_defer:
+            return self._rows(self.pipeline.sync())
+        if columns and len(columns[0]) >= _MIN_ROWS_TO_START_EARLY:
+            self.pipeline.start()
+        return []
 
     def _rows(self, result: PGresult) -> list[Row]:
         if not result.ntuples:

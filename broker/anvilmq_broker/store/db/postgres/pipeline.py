@@ -67,6 +67,11 @@ class Pipeline:
             self._enqueue("")
             self._pgconn.send_query_params(sql.encode(), None)
 
+    def start(self) -> None:
+        """Send as much of the queue as the socket accepts, so that the server can work on it. This does not wait."""
+        with errors.translated():
+            self._pgconn.flush()
+
     def sync(self) -> PGresult:
         """Run the queued statements. Raise the first error, or return the last result."""
         queued, self.queued = self.queued, []

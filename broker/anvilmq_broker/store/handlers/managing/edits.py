@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
 
@@ -9,10 +10,11 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.jobs import editing, view
-from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.jobs.job import Change, Job
 from anvilmq_broker.domain.messages.admin import EditedJob, PromoteJob, UpdateJob
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import saving
 from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.protocol import Administered, Applied, Effect
@@ -20,31 +22,62 @@ from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.transaction import Transaction
 
 
-def update_job(tx: Transaction, command: UpdateJob) -> Applied:
-    """Change a job's payload, priority or due time."""
-    db, job = tx.db, tx.load(command.ref)
-    if job is None:
-        return Applied(rejections.job_not_found(command.ref), [])
-    if (rejection := editing.check(job, command, tx.now_ms)) is not None:
-        return Applied(rejection, [])
-    change = editing.update(job, command, tx.context, partial(_next_position, tx))
-    db.run("set_priority_and_revision", job.number, change.job.priority, change.job.revision)
-    if change.job.priority != job.priority:
-        # The job may now be among the suspects that claims at its new priority skip.
-        tx.staged.suspects_from = {}
-    if command.data is not None:
-        db.run("set_payload", job.number, command.data)
-        tx.staged.bytes += len(command.data)
-    if command.content_type is not None:
-        db.run("set_content_type", job.number, command.content_type or None)
-    effects = [*saving.save_all(tx, [change]), Administered(job.queue, "update", 1)]
-    if command.delay_ms is not None or command.run_at_ms is not None:
-        db.run("set_delay_start", job.number, 0 if command.delay_ms is None else tx.now_ms)
-    body, attempts = records.body_of(db, job), records.attempts_of(db, job)
-    queue = tx.get_or_create_queue(job.queue)
-    reported = view.with_ordering_delay(change.job, tx.controls(queue).settings)
-    record = view.full_record(reported, body, attempts, queue.rules, node=records.node_of(db, job))
-    return Applied(EditedJob(record), effects)
+def update_jobs(tx: Transaction, commands: list[UpdateJob]) -> list[Applied]:
+    """Change the payloads, priorities or due times of jobs. Updates of different jobs share their statements."""
+    results: list[Applied] = []
+    distinct: dict[int, UpdateJob] = {}
+    for command in commands:
+        if command.ref.number in distinct:
+            results += _update_distinct(tx, distinct)
+            distinct = {}
+        distinct[command.ref.number] = command
+    return results + _update_distinct(tx, distinct)
+
+
+def _update_distinct(tx: Transaction, commands: dict[int, UpdateJob]) -> list[Applied]:
+    jobs = {job.ref: job for job in tx.load_many(list(commands))}
+    results: dict[int, Applied] = {}
+    edits: list[tuple[UpdateJob, Change]] = []
+    for number, command in commands.items():
+        if (job := jobs.get(command.ref)) is None:
+            results[number] = Applied(rejections.job_not_found(command.ref), [])
+        elif (rejection := editing.check(job, command, tx.now_ms)) is not None:
+            results[number] = Applied(rejection, [])
+        else:
+            edits.append((command, editing.update(job, command, tx.context, partial(_next_position, tx))))
+    if edits:
+        effects, edited = _save(tx, edits), [change.job for _, change in edits]
+        numbers = [job.number for job in edited]
+        bodies, attempts = records.bodies_of(tx.db, numbers), records.attempts_of(tx.db, numbers)
+        nodes = records.nodes_of(tx.db, edited)
+        for job in edited:
+            queue, number = tx.get_or_create_queue(job.queue), job.number
+            reported = view.with_ordering_delay(job, tx.controls(queue).settings)
+            record = view.full_record(reported, bodies[number], attempts[number], queue.rules, node=nodes.get(number))
+            results[number] = Applied(EditedJob(record), [*effects, Administered(job.queue, "update", 1)])
+            effects = []
+    return [results[number] for number in commands]
+
+
+def _save(tx: Transaction, edits: list[tuple[UpdateJob, Change]]) -> list[Effect]:
+    rows: dict[str, list[Row]] = defaultdict(list)
+    for command, change in edits:
+        job = change.job
+        rows["set_priorities_and_revisions"].append((job.number, job.priority, job.revision))
+        if job.priority != change.before.priority:
+            # The job may now be among the suspects that claims at its new priority skip.
+            tx.staged.suspects_from = {}
+        if command.data is not None:
+            rows["set_payloads"].append((job.number, command.data))
+            tx.staged.bytes += len(command.data)
+        if command.content_type is not None:
+            rows["set_content_types"].append((job.number, command.content_type or None))
+        if command.delay_ms is not None or command.run_at_ms is not None:
+            rows["set_delay_starts"].append((job.number, 0 if command.delay_ms is None else tx.now_ms))
+    effects = saving.save_all(tx, [change for _, change in edits])
+    for statement, values in rows.items():
+        tx.db.run_rows(statement, values)
+    return effects
 
 
 def promote_job(tx: Transaction, command: PromoteJob) -> Applied:
