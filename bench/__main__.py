@@ -18,6 +18,7 @@ _BENCHMARKS = [
     "open_loop",
     "commit_interval",
     "latency",
+    "unary_calls",
     "postgres",
     "backlog",
     "flows",
