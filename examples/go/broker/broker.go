@@ -1,0 +1,46 @@
+// Package broker connects to the broker that the environment names.
+package broker
+
+import (
+	"cmp"
+	"context"
+	"os"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+)
+
+// Connect reads ANVILMQ_URL, ANVILMQ_CA_FILE and ANVILMQ_TOKEN_FILE. Calls wait for a broker that is restarting.
+func Connect() (*grpc.ClientConn, error) {
+	url := cmp.Or(os.Getenv("ANVILMQ_URL"), "localhost:50051")
+	address, useTLS := strings.CutPrefix(strings.TrimPrefix(url, "anvilmq://"), "anvilmqs://")
+	transport := insecure.NewCredentials()
+	if file := os.Getenv("ANVILMQ_CA_FILE"); file != "" {
+		var err error
+		if transport, err = credentials.NewClientTLSFromFile(file, ""); err != nil {
+			return nil, err
+		}
+	} else if useTLS {
+		transport = credentials.NewTLS(nil)
+	}
+	return grpc.NewClient(address,
+		grpc.WithTransportCredentials(transport),
+		grpc.WithPerRPCCredentials(tokenFile(os.Getenv("ANVILMQ_TOKEN_FILE"))),
+		grpc.WithDefaultCallOptions(grpc.WaitForReady(true)),
+	)
+}
+
+// tokenFile is read for each call, so that a rotated token takes effect.
+type tokenFile string
+
+func (file tokenFile) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	if file == "" {
+		return nil, nil
+	}
+	token, err := os.ReadFile(string(file))
+	return map[string]string{"authorization": "Bearer " + strings.TrimSpace(string(token))}, err
+}
+
+func (tokenFile) RequireTransportSecurity() bool { return false }
