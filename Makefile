@@ -36,12 +36,12 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 	@PYTHONSAFEPATH= exec $(BIN)/python -m examples.hello
 
 test: lint ## Run static checks, unit tests and real-process tests (needs no root or container engine)
-	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring $(ARGS)
+	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/go --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring $(ARGS)
 
 unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 	@$(PYTEST) tests/unit $(ARGS)
 
-e2e: e2e-lowest e2e-node e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring e2e-images e2e-cluster ## Run the tests that need other servers, a compiler or a cluster
+e2e: e2e-lowest e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring e2e-images e2e-cluster ## Run the tests that need other servers, a compiler or a cluster
 
 e2e-lowest: $(STAMP) ## Test the wheel with the lowest supported version of each dependency
 	@UV=$(BIN)/uv scripts/test-lowest.sh $(ARGS)
@@ -97,6 +97,11 @@ e2e-node: $(STAMP) ## Lint all JavaScript, and type-check and test the Node.js c
 .PHONY: e2e-backlog
 e2e-backlog: ## Copy 100,000 jobs from BullMQ across an interruption (e2e-node copies 4,000)
 	@COPY_JOBS=100000 $(MAKE) --no-print-directory e2e-node ARGS="-k 'backlog_copy and interruption' -rP"
+
+.PHONY: e2e-go
+e2e-go: $(STAMP) ## Build and test the Go example (needs Go 1.26 or newer)
+	@command -v go >/dev/null || { echo "error: go was not found; install Go 1.26 or newer" >&2; exit 1; }
+	@$(BIN)/pytest tests/e2e/go $(ARGS)
 
 .PHONY: e2e-monitoring
 e2e-monitoring: $(STAMP) ## Test the alerts and the Grafana queries on Prometheus (installed from Debian if there is none)

@@ -68,6 +68,8 @@ nav:
       - howto/migrate-from-bullmq.md
       - howto/copy-from-bullmq.md
       - howto/migrate-from-groupmq.md
+  - Other languages:
+      - howto/other-languages.md
   - Kubernetes:
       - howto/install-on-kubernetes.md
       - howto/images.md

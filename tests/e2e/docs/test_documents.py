@@ -44,8 +44,8 @@ def test_first_manifest_is_the_example_that_runs_on_kind(page):
     [
         path.name
         for path in sorted((snippets.ROOT / "docs/howto").glob("*.md"))
-        # The tests in tests/e2e/node run the guides that need Node.js.
-        if "```console" in (text := path.read_text(encoding="utf-8")) and "$ node " not in text
+        # The tests in tests/e2e/node and tests/e2e/go run the guides that need those languages.
+        if "```console" in (text := path.read_text(encoding="utf-8")) and "$ node " not in text and "$ go " not in text
     ],
 )
 def test_each_guide_works_as_written(tmp_path, page):

@@ -1,0 +1,114 @@
+"""The Go example works as its guide says, renews its leases, survives a restart and shuts down cleanly."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.docs import snippets
+from tests.e2e.kubernetes.waiting import wait_until
+from tests.support.broker_process import BrokerProcess
+from tests.support.certificates import self_signed
+
+# The first test also downloads and compiles gRPC.
+pytestmark = pytest.mark.timeout(900)
+
+BIN = Path(sys.executable).parent
+BUILD, WORKER, ADD = (
+    [command.line for command in snippets.commands(block)]
+    for block in snippets.read("docs/howto/other-languages.md")
+    if block.language == "console"
+)
+
+
+@pytest.fixture(scope="module")
+def example(tmp_path_factory):
+    root = tmp_path_factory.mktemp("go")
+    shutil.copytree(snippets.ROOT / "proto", root / "proto")
+    directory = shutil.copytree(snippets.ROOT / "examples/go", root / "examples/go")
+    for command in (*BUILD, 'test -z "$(gofmt -l broker producer worker)"'):
+        subprocess.run(command, shell=True, cwd=directory, env=environment(), check=True)
+    return directory
+
+
+def environment(**settings):
+    return os.environ | {"PATH": f"{BIN}:{os.environ['PATH']}", "no_proxy": "localhost,127.0.0.1"} | settings
+
+
+class Programs:
+    def __init__(self, directory, **settings):
+        self.options = {"cwd": directory, "env": environment(**settings), "shell": True, "text": True}
+
+    def run(self, command):
+        return subprocess.check_output(command, timeout=90, **self.options).strip()
+
+    def job(self, job_id):
+        return json.loads(self.run(f"anvilmq job get {job_id} -o json"))
+
+    def start_job(self, seconds):
+        job_id = self.run(f"bin/producer Grace {seconds}")
+        wait_until(lambda: self.job(job_id)["state"] != "JOB_STATE_WAITING", "the job starts")
+        return job_id
+
+    @contextmanager
+    def worker(self):
+        with subprocess.Popen(f"exec {WORKER[0]}", **self.options) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
+
+
+@pytest.fixture
+def broker(tmp_path):
+    with BrokerProcess(tmp_path) as process:
+        yield process
+
+
+@pytest.fixture
+def programs(example, broker):
+    return Programs(example, ANVILMQ_URL=broker.url)
+
+
+def test_guide_works_with_tls_and_a_token(example, tmp_path):
+    pair = self_signed("server", "localhost")
+    entry = {"name": "go", "token": "t" * 32, "scopes": [{"scope": scope} for scope in ("produce", "work", "read")]}
+    files = {"TLS_CERT": pair.certificate, "TLS_KEY": pair.key, "TOKENS": json.dumps([entry]).encode()}
+    for name, content in (files | {"token": b"t" * 32 + b"\n"}).items():
+        (tmp_path / name).write_bytes(content)
+    settings = {f"ANVILMQ_{name}_FILE": str(tmp_path / name) for name in files}
+    with BrokerProcess(tmp_path, settings=settings | {"ANVILMQ_AUTH": "token"}) as broker:
+        programs = Programs(
+            example,
+            ANVILMQ_URL=broker.url.replace("127.0.0.1", "anvilmqs://localhost"),
+            ANVILMQ_CA_FILE=str(tmp_path / "TLS_CERT"),
+            ANVILMQ_TOKEN_FILE=str(tmp_path / "token"),
+        )
+        with programs.worker():
+            assert "Hello, Ada" in programs.run(ADD[0])
+
+
+def test_job_outlives_its_lease_and_a_shutdown(programs):
+    programs.run("anvilmq queue set greetings --lease 4s")
+    with programs.worker() as worker:
+        job_id = programs.start_job(9)
+        worker.terminate()
+        assert worker.wait(60) == 0
+    job = programs.job(job_id)
+    assert (job["state"], job["starts"]) == ("JOB_STATE_COMPLETED", 1)
+
+
+def test_cancellation_reaches_the_handler_after_a_broker_restart(programs, broker):
+    programs.run("anvilmq queue set greetings --lease 15s")
+    with programs.worker():
+        job_id = programs.start_job(3_600)
+        broker.stop()
+        broker.start()
+        programs.run(f"anvilmq job cancel {job_id}")
+        wait_until(lambda: programs.job(job_id)["state"] == "JOB_STATE_CANCELLED", "the job is cancelled")
+        assert "CANCEL_REQUESTED" in json.dumps(programs.job(job_id)["attempts"])

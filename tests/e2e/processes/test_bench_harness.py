@@ -1,0 +1,37 @@
+"""A benchmark fails with the cause, instead of waiting, if a client dies or a system cannot run the workload."""
+
+import subprocess
+import sys
+
+import pytest
+
+from bench import harness
+from bench.broker import Server
+
+
+class Scripted(Server):
+    """Runs a shell script as each client. Its first argument is the client's role."""
+
+    url = ""
+
+    def __init__(self, script):
+        self.client_command = ("sh", "-c", script, "client")
+
+    def pids(self):
+        return {}
+
+
+@pytest.mark.parametrize("role", ["producer", "worker"])
+@pytest.mark.parametrize("before_exit", ["true", "echo ready"])
+def test_client_that_dies_fails_the_run(tmp_path, role, before_exit):
+    script = f'if [ "$1" = {role} ]; then {before_exit}; exit 3; fi; echo ready; cat >/dev/null'
+    with pytest.raises(RuntimeError, match=f"a {role} exited with exit code 3"):
+        harness.measure_server(harness.Load("add", 10, 100, producers=1, workers=1), tmp_path, Scripted(script))
+
+
+def test_unsupported_workload_is_rejected_before_anything_runs(request):
+    command = [sys.executable, "-m", "bench", "peers", "--workloads", "single", "flows", "--systems", "celery"]
+    result = subprocess.run(command, env={"PYTHONPATH": str(request.config.rootpath)}, capture_output=True, text=True)
+    assert result.returncode == 1
+    assert result.stderr.splitlines()[-1].startswith("error: celery does not support the workload flows")
+    assert "run 1 of" not in result.stderr
