@@ -118,8 +118,9 @@ def _free_port(preferred: int) -> int:
 
 
 def _end_with_parent() -> None:
-    """Ask the kernel to stop this child process if its parent is killed."""
-    ctypes.CDLL(None).prctl(1, signal.SIGTERM)
+    """Ask the kernel to stop this child process if its parent is killed. Only Linux can do that."""
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(1, signal.SIGTERM)
 
 
 def _wait_ready(process: subprocess.Popen[bytes], url: str, log: Path) -> None:

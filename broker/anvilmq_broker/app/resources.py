@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -25,8 +26,10 @@ def default_gateways(root: Path = Path("/")) -> int:
     Args:
         root: The directory that contains `proc` and `sys`.
     """
-    cpus = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    bounds = [MAX_GATEWAYS, cpus - 1]
+    if sys.platform != "linux":
+        # Other kernels do not spread connections among the sockets that share a port.
+        return 1
+    bounds = [MAX_GATEWAYS, len(os.sched_getaffinity(0)) - 1]
     for cgroup in _cgroups(root, "cpu"):
         match _read_limit(cgroup, "cpu.max") or _read_limit(cgroup, "cpu.cfs_quota_us", "cpu.cfs_period_us"):
             case [quota, period]:

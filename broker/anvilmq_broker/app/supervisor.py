@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import signal
+import sys
 import time
 from collections import deque
 from pathlib import Path
@@ -76,6 +77,9 @@ class Supervisor:
         async with contextlib.AsyncExitStack() as stack:
             held = stack.enter_context(reserve_address(self._settings.grpc_address))
             grpc = Address(self._settings.grpc_address.host, held.getsockname()[1])
+            if sys.platform != "linux":
+                # macOS can give connections to this socket, which never listens.
+                held.close()
             engine_socket = stack.enter_context(runtime_dir(self._runtime_dirs)) / "engine.sock"
             link_port = await self._start_link_server(stack, engine_socket)
             probes = Probes(self._settings.http_address, self._health.pages())
