@@ -28,5 +28,6 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "job_history",
     "parent_ids",
     "priority_filters",
+    "acknowledged_reports",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

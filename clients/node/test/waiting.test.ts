@@ -4,11 +4,12 @@ import { test } from "node:test";
 import * as bullmq from "@anvilmq/client/bullmq";
 import { closeAfter, numberedJobs, range, setup, startProxy } from "./support";
 
-const WAITS = 1500;
+// These are more calls than a gateway with the default memory accepts on one connection.
+const WAITS = 2000;
 // A call that has to queue behind the waits fails with this timeout, because a wait holds its call for 30 seconds.
 const connection = { timeout: 10_000 };
 
-test("other calls are served while 1,500 waits are pending, and every wait gets its outcome", async (t) => {
+test("other calls are served while 2,000 waits are pending, and every wait gets its outcome", async (t) => {
   const { queue, work } = setup(t, { connection, defaultJobOptions: { attempts: 1 } });
   const jobs = await queue.addBulk(numberedJobs(WAITS));
   const outcomes = Promise.all(
@@ -40,7 +41,7 @@ test("many waits survive a broken connection, and end when their job is removed 
   assert.deepEqual(new Set(await Promise.all(reasons.slice(0, 298))), new Set(["CLOSED"]));
 });
 
-test("the BullMQ layer also serves other calls while 1,500 waits are pending", async (t) => {
+test("the BullMQ layer also serves other calls while 2,000 waits are pending", async (t) => {
   const queue = closeAfter(
     t,
     new bullmq.Queue(randomUUID(), { connection, defaultJobOptions: { removeOnComplete: true } }),

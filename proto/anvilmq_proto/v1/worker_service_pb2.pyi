@@ -39,7 +39,7 @@ SETTLE_OUTCOME_AWAIT_CHILDREN: SettleOutcome
 SETTLE_OUTCOME_SUSPEND: SettleOutcome
 
 class WorkRequest(_message.Message):
-    __slots__ = ("open", "settle", "credits", "renew", "progress", "logs", "drain", "ping", "save")
+    __slots__ = ("open", "settle", "credits", "renew", "progress", "logs", "drain", "ping", "save", "reports")
     class Open(_message.Message):
         __slots__ = ("worker", "pools", "resume", "max_frame_bytes")
         WORKER_FIELD_NUMBER: _ClassVar[int]
@@ -61,6 +61,15 @@ class WorkRequest(_message.Message):
         AT_MS_FIELD_NUMBER: _ClassVar[int]
         at_ms: int
         def __init__(self, at_ms: _Optional[int] = ...) -> None: ...
+    class Report(_message.Message):
+        __slots__ = ("seq", "progress", "logs")
+        SEQ_FIELD_NUMBER: _ClassVar[int]
+        PROGRESS_FIELD_NUMBER: _ClassVar[int]
+        LOGS_FIELD_NUMBER: _ClassVar[int]
+        seq: int
+        progress: ReportProgressRequest
+        logs: AppendJobLogsRequest
+        def __init__(self, seq: _Optional[int] = ..., progress: _Optional[_Union[ReportProgressRequest, _Mapping]] = ..., logs: _Optional[_Union[AppendJobLogsRequest, _Mapping]] = ...) -> None: ...
     OPEN_FIELD_NUMBER: _ClassVar[int]
     SETTLE_FIELD_NUMBER: _ClassVar[int]
     CREDITS_FIELD_NUMBER: _ClassVar[int]
@@ -70,6 +79,7 @@ class WorkRequest(_message.Message):
     DRAIN_FIELD_NUMBER: _ClassVar[int]
     PING_FIELD_NUMBER: _ClassVar[int]
     SAVE_FIELD_NUMBER: _ClassVar[int]
+    REPORTS_FIELD_NUMBER: _ClassVar[int]
     open: WorkRequest.Open
     settle: SettleJobsRequest
     credits: _containers.RepeatedCompositeFieldContainer[Credit]
@@ -79,10 +89,11 @@ class WorkRequest(_message.Message):
     drain: WorkRequest.Drain
     ping: WorkRequest.Ping
     save: SaveStepsRequest
-    def __init__(self, open: _Optional[_Union[WorkRequest.Open, _Mapping]] = ..., settle: _Optional[_Union[SettleJobsRequest, _Mapping]] = ..., credits: _Optional[_Iterable[_Union[Credit, _Mapping]]] = ..., renew: _Optional[_Union[RenewLeasesRequest, _Mapping]] = ..., progress: _Optional[_Iterable[_Union[ReportProgressRequest, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[AppendJobLogsRequest, _Mapping]]] = ..., drain: _Optional[_Union[WorkRequest.Drain, _Mapping]] = ..., ping: _Optional[_Union[WorkRequest.Ping, _Mapping]] = ..., save: _Optional[_Union[SaveStepsRequest, _Mapping]] = ...) -> None: ...
+    reports: _containers.RepeatedCompositeFieldContainer[WorkRequest.Report]
+    def __init__(self, open: _Optional[_Union[WorkRequest.Open, _Mapping]] = ..., settle: _Optional[_Union[SettleJobsRequest, _Mapping]] = ..., credits: _Optional[_Iterable[_Union[Credit, _Mapping]]] = ..., renew: _Optional[_Union[RenewLeasesRequest, _Mapping]] = ..., progress: _Optional[_Iterable[_Union[ReportProgressRequest, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[AppendJobLogsRequest, _Mapping]]] = ..., drain: _Optional[_Union[WorkRequest.Drain, _Mapping]] = ..., ping: _Optional[_Union[WorkRequest.Ping, _Mapping]] = ..., save: _Optional[_Union[SaveStepsRequest, _Mapping]] = ..., reports: _Optional[_Iterable[_Union[WorkRequest.Report, _Mapping]]] = ...) -> None: ...
 
 class WorkResponse(_message.Message):
-    __slots__ = ("opened", "settled", "deliveries", "renewed", "interrupts", "drained", "go_away", "pong", "failures", "stalls", "saved")
+    __slots__ = ("opened", "settled", "deliveries", "renewed", "interrupts", "drained", "go_away", "pong", "failures", "stalls", "saved", "reported")
     class Opened(_message.Message):
         __slots__ = ("interrupts", "ping_every_ms", "max_frame_bytes", "broker_version", "features")
         INTERRUPTS_FIELD_NUMBER: _ClassVar[int]
@@ -115,6 +126,15 @@ class WorkResponse(_message.Message):
         AT_MS_FIELD_NUMBER: _ClassVar[int]
         at_ms: int
         def __init__(self, at_ms: _Optional[int] = ...) -> None: ...
+    class Reported(_message.Message):
+        __slots__ = ("seq", "stored", "line_count")
+        SEQ_FIELD_NUMBER: _ClassVar[int]
+        STORED_FIELD_NUMBER: _ClassVar[int]
+        LINE_COUNT_FIELD_NUMBER: _ClassVar[int]
+        seq: int
+        stored: bool
+        line_count: int
+        def __init__(self, seq: _Optional[int] = ..., stored: bool = ..., line_count: _Optional[int] = ...) -> None: ...
     OPENED_FIELD_NUMBER: _ClassVar[int]
     SETTLED_FIELD_NUMBER: _ClassVar[int]
     DELIVERIES_FIELD_NUMBER: _ClassVar[int]
@@ -126,6 +146,7 @@ class WorkResponse(_message.Message):
     FAILURES_FIELD_NUMBER: _ClassVar[int]
     STALLS_FIELD_NUMBER: _ClassVar[int]
     SAVED_FIELD_NUMBER: _ClassVar[int]
+    REPORTED_FIELD_NUMBER: _ClassVar[int]
     opened: WorkResponse.Opened
     settled: _containers.RepeatedCompositeFieldContainer[SettleJobsResponse]
     deliveries: _containers.RepeatedCompositeFieldContainer[Delivery]
@@ -137,7 +158,8 @@ class WorkResponse(_message.Message):
     failures: _containers.RepeatedCompositeFieldContainer[_types_pb2.Job]
     stalls: _containers.RepeatedCompositeFieldContainer[_types_pb2.Job]
     saved: _containers.RepeatedCompositeFieldContainer[SaveStepsResponse]
-    def __init__(self, opened: _Optional[_Union[WorkResponse.Opened, _Mapping]] = ..., settled: _Optional[_Iterable[_Union[SettleJobsResponse, _Mapping]]] = ..., deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., renewed: _Optional[_Union[RenewLeasesResponse, _Mapping]] = ..., interrupts: _Optional[_Iterable[_Union[Interrupt, _Mapping]]] = ..., drained: _Optional[_Union[WorkResponse.Drained, _Mapping]] = ..., go_away: _Optional[_Union[WorkResponse.GoAway, _Mapping]] = ..., pong: _Optional[_Union[WorkResponse.Pong, _Mapping]] = ..., failures: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., stalls: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., saved: _Optional[_Iterable[_Union[SaveStepsResponse, _Mapping]]] = ...) -> None: ...
+    reported: _containers.RepeatedCompositeFieldContainer[WorkResponse.Reported]
+    def __init__(self, opened: _Optional[_Union[WorkResponse.Opened, _Mapping]] = ..., settled: _Optional[_Iterable[_Union[SettleJobsResponse, _Mapping]]] = ..., deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., renewed: _Optional[_Union[RenewLeasesResponse, _Mapping]] = ..., interrupts: _Optional[_Iterable[_Union[Interrupt, _Mapping]]] = ..., drained: _Optional[_Union[WorkResponse.Drained, _Mapping]] = ..., go_away: _Optional[_Union[WorkResponse.GoAway, _Mapping]] = ..., pong: _Optional[_Union[WorkResponse.Pong, _Mapping]] = ..., failures: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., stalls: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., saved: _Optional[_Iterable[_Union[SaveStepsResponse, _Mapping]]] = ..., reported: _Optional[_Iterable[_Union[WorkResponse.Reported, _Mapping]]] = ...) -> None: ...
 
 class WorkerIdentity(_message.Message):
     __slots__ = ("worker_id", "name", "pod", "node", "sdk", "sdk_version")

@@ -68,6 +68,7 @@ async def test_server_info_lists_supported_features(harness) -> None:
         "job_history",
         "parent_ids",
         "priority_filters",
+        "acknowledged_reports",
     ]
 
 

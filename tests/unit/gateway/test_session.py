@@ -451,6 +451,24 @@ async def test_throttled_progress_is_flushed_when_stream_ends(harness) -> None:
     assert [item.progress_json for item in harness.link.of(Report)][-1] == "11"
 
 
+async def test_acknowledged_reports_are_not_merged_and_say_whether_they_were_stored(harness) -> None:
+    await harness.start_jobs()
+    lease = {"job_id": JOB_ID, "lease_token": TOKEN}
+    reports = [{"progress": lease | {"progress_json": str(number)}} for number in range(12)]
+    reports += [
+        {"logs": lease | {"lines": [{"line": "a"}, {"line": "b"}]}},
+        {"progress": lease | {"progress_json": "not JSON"}},
+        {"progress": lease | {"lease_token": "other", "progress_json": "99"}},
+    ]
+    responses = {}
+    async with Work(harness, opening(resume=[lease])) as work:
+        work.wire.send(Frame(reports=[report | {"seq": seq} for seq, report in enumerate(reports)]))
+        while len(responses) < len(reports):
+            responses |= {item.seq: (item.stored, item.line_count) for item in (await work.wire.receive()).reported}
+    assert [responses[seq] for seq in range(15)] == [*[(True, 0)] * 12, (True, 2), (False, 0), (False, 0)]
+    assert (await harness.admin.call("GetJob", job_id=JOB_ID)).job.progress_json == "11"
+
+
 async def test_dispatch_pauses_while_worker_is_not_reading(harness) -> None:
     async with Work(harness, opening(max_frame_bytes=MIB)) as work:
         work.wire.slow = asyncio.Event()

@@ -32,6 +32,7 @@ class Outbox:
         self._opened: pb.WorkResponse.Opened | None = None
         self._settled: deque[pb.SettleJobsResponse] = deque()
         self._saved: deque[pb.SaveStepsResponse] = deque()
+        self._reported: deque[pb.WorkResponse.Reported] = deque()
         self._deliveries: deque[Delivery] = deque()
         self.backlog_bytes = 0
         """Approximate size of the buffered deliveries."""
@@ -47,6 +48,7 @@ class Outbox:
         return self._is_open and bool(
             self._settled
             or self._saved
+            or self._reported
             or self._deliveries
             or self._renewed
             or self._interrupts
@@ -69,6 +71,10 @@ class Outbox:
     def saved(self, message: pb.SaveStepsResponse) -> None:
         """Queue the response to a save request."""
         self._saved.append(message)
+
+    def reported(self, message: pb.WorkResponse.Reported) -> None:
+        """Queue the acknowledgement of a report."""
+        self._reported.append(message)
 
     def deliveries(self, deliveries: Sequence[Delivery]) -> None:
         """Queue jobs for the worker."""
@@ -116,7 +122,7 @@ class Outbox:
             self._opened = None
             return frame.SerializeToString(), []
         remaining = self._take_saved(frame, self._take_settled(frame, self.max_bytes))
-        sent = self._take_deliveries(remaining, frame)
+        sent = self._take_deliveries(self._take_reported(frame, remaining), frame)
         if self._renewed:
             frame.renewed.CopyFrom(self._renewed.popleft())
         if not self._deliveries and not self._settled:
@@ -146,13 +152,19 @@ class Outbox:
             frame.saved.append(response)
         return remaining
 
+    def _take_reported(self, frame: pb.WorkResponse, remaining: int) -> int:
+        while self._reported and remaining > 0:
+            remaining -= 32
+            frame.reported.append(self._reported.popleft())
+        return remaining
+
     def _take_deliveries(self, remaining: int, frame: pb.WorkResponse) -> list[Delivery]:
         waiting = self._deliveries
         sent: list[Delivery] = []
         while waiting and len(sent) < limits.MAX_FRAME_DELIVERIES:
             remaining -= max_encoded_size(waiting[0])
             # A delivery that does not fit waits for the next frame, unless this frame is still empty.
-            if remaining < 0 and (sent or frame.settled or frame.saved):
+            if remaining < 0 and (sent or frame.settled or frame.saved or frame.reported):
                 break
             sent.append(waiting.popleft())
         self.backlog_bytes -= _backlog_size(sent)

@@ -8,17 +8,26 @@ sends nothing for three ping intervals.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
+from msgspec.structs import replace
 
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.commands import Command, Notice, Outcome
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.messages.attempts import Delivery, Interrupt, Renewed, Report, Settled, WorkerIdentity
+from anvilmq_broker.domain.messages.attempts import (
+    Delivery,
+    Interrupt,
+    Renewed,
+    Report,
+    Reported,
+    Settled,
+    WorkerIdentity,
+)
 from anvilmq_broker.domain.messages.checkpoints import SavedSteps
 from anvilmq_broker.domain.messages.workers import (
     AddCredit,
@@ -214,6 +223,8 @@ class Session:
             await self._renew(frame.renew)
         if frame.progress or frame.logs:
             self._report(frame)
+        if frame.reports:
+            await self._report_with_acknowledgement(frame.reports)
         if frame.HasField("save"):
             await self._save(frame.save)
         if frame.HasField("settle"):
@@ -299,6 +310,25 @@ class Session:
             self._put_report(parse_progress, message)
         for lines in frame.logs:
             self._put_report(parse_log_lines, lines)
+
+    async def _report_with_acknowledgement(self, reports: Sequence[pb.WorkRequest.Report]) -> None:
+        validate.batch(len(reports), "reports", limits.MAX_SETTLE_BATCH)
+        for report in reports:
+            try:
+                if report.HasField("logs"):
+                    command = replace(parse_log_lines(report.logs), count_lines=True)
+                else:
+                    command = parse_progress(report.progress)
+            except Rejected as error:
+                self._reported(report.seq, error.rejection)
+                self._wake_writer.set()
+            else:
+                await self._submit(command, partial(self._reported, report.seq))
+
+    def _reported(self, seq: int, outcome: Outcome) -> None:
+        line_count = outcome.line_count if isinstance(outcome, Reported) else 0
+        stored = not isinstance(outcome, Rejection)
+        self._outbox.reported(pb.WorkResponse.Reported(seq=seq, stored=stored, line_count=line_count))
 
     def _put_report(self, parse: Callable[[Any], Report], message: Any) -> None:
         try:

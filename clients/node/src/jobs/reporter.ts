@@ -85,12 +85,19 @@ export class Reporter {
     const hasLease = attempt && (!attempt.settlement || attempt.interruption);
     if (!hasLease || keepLines !== undefined) await connection.require("job_controls");
     const target = hasLease ? { jobId, leaseToken: attempt.leaseToken } : { jobId, withoutLease: true };
+    // If the stream cannot store a report, the unary call either stores it or says why.
+    const stream = hasLease ? attempt : undefined;
     let count = 0;
     for (const chunk of chunks(lines, MAX_LINES_PER_REQUEST)) {
-      const request = { ...target, lines: chunk, keepLines };
-      count = (await this.#persist(() => connection.call("AppendJobLogs", request))).lineCount;
+      const logs = { ...target, lines: chunk, keepLines };
+      count =
+        (await stream?.report({ logs })) ??
+        (await this.#persist(() => connection.call("AppendJobLogs", logs))).lineCount;
     }
-    if (progressJson) await this.#persist(() => connection.call("ReportProgress", { ...target, progressJson }));
+    const progress = { ...target, progressJson };
+    if (progressJson && (await stream?.report({ progress })) === undefined) {
+      await this.#persist(() => connection.call("ReportProgress", progress));
+    }
     return count;
   }
 

@@ -15,6 +15,7 @@ import type { Sized } from "../transport/batches";
 import type { Init } from "../transport/codec";
 import type { Connection } from "../transport/connection";
 import { delayMs } from "../validation";
+import type { Report, StreamedReports } from "./reports";
 
 /** Returns the delay before the next attempt in milliseconds, or -1 to fail the job permanently. */
 export type BackoffStrategy<J = Untyped> = (
@@ -31,6 +32,7 @@ export interface Holder {
   readonly backoffStrategy: BackoffStrategy | undefined;
   readonly maxStarts: number | undefined;
   maxResultBytes(): number;
+  report: StreamedReports["send"];
   /** Stops renewing the attempt's lease. */
   forget(attempt: Attempt): void;
   onError(error: unknown): void;
@@ -124,6 +126,10 @@ export class Attempt implements Sized {
 
   get isSuspended(): boolean {
     return this.settlement?.outcome === api.SettleOutcome.SUSPEND;
+  }
+
+  report(report: Report): Promise<number | undefined> {
+    return this.holder.report(report);
   }
 
   /** Records a result. An unusable result fails the job permanently, because a retry would repeat its side effects. */

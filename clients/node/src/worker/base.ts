@@ -70,6 +70,7 @@ export abstract class WorkerBase<
       ...toHolderSettings(options),
       connection: this.connection,
       maxResultBytes: () => this.#session.maxFrameBytes,
+      report: (report) => this.#session.reports.send(report),
       forget: (attempt) => {
         this.#session.held.delete(attempt.leaseToken);
         this.#claims.forget(attempt);

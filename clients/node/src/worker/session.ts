@@ -5,6 +5,7 @@ import type { Init, Request } from "../transport/codec";
 import type { Connection, Stream } from "../transport/connection";
 import { type Feature, missingFeature } from "../transport/features";
 import { Attempt, type Holder, NO_RETRY, RENEW_FRACTION } from "./attempt";
+import { StreamedReports } from "./reports";
 import { Watchdog } from "./watchdog";
 
 /** A session has a single pool of capacity. */
@@ -48,6 +49,7 @@ type InFlight = Map<number, { sentAt: number; attempts: Attempt[] }>;
 export class Session {
   /** Attempts by lease token. An attempt stays here until its outcome is acknowledged or its lease is lost. */
   readonly held = new Map<string, Attempt>();
+  readonly reports = new StreamedReports();
   maxFrameBytes = 4 << 20;
   readonly #settling: InFlight = new Map();
   readonly #renewing: InFlight = new Map();
@@ -141,6 +143,7 @@ export class Session {
     this.#send({ open: { ...this.options.opening, resume: [...this.held.values()] } });
     const error = await this.#stream.ended;
     this.#stream = undefined;
+    this.reports.onClose();
     this.#isOpen = false;
     this.#credit = 0;
     this.#withdrawing = false;
@@ -208,6 +211,7 @@ export class Session {
     const now = performance.now();
     this.#lastResponseAt = now;
     if (response.opened) this.#onOpened(response.opened, now);
+    for (const reported of response.reported) this.reports.onResponse(reported);
     for (const settled of response.settled) this.#onSettled(settled, now);
     if (response.deliveries.length) this.#onDeliveries(response.deliveries, now);
     if (response.renewed) this.#onRenewed(response.renewed);
@@ -232,6 +236,7 @@ export class Session {
       return;
     }
     this.#isOpen = true;
+    if (opened.features.includes("acknowledged_reports")) this.reports.onOpen((frame) => this.#send(frame));
     this.maxFrameBytes = opened.maxFrameBytes || this.maxFrameBytes;
     this.#pingEveryMs = opened.pingEveryMs || this.#pingEveryMs;
     this.#pingAt = now + this.#pingEveryMs;
