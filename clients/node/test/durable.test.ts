@@ -11,7 +11,7 @@ test("a retry resumes after the saved steps, and a restart runs them again", asy
   const ran: string[] = [];
   const seen: unknown[] = [];
   work(async (job) => {
-    seen.push(await job.step("first", () => ran.push("first") && { at: new Date(0) }));
+    seen.push(await job.step("first", (ms) => ran.push("first") && { at: new Date(ms) }, 0));
     return job.step("second", async () => {
       if (ran.push("second") === 2) throw new Error("declined");
     });

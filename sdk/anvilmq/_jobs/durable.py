@@ -77,7 +77,7 @@ class DurableCalls:
 
     def step_sync(self, name: str, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Blocking version of `step`, for code that is not running in an event loop."""
-        forbid_on_loop("step")
+        self._checked(forbid_on_loop, "step")
         if inspect.iscoroutinefunction(fn):
             raise self._permanent(TypeError(f"step {name!r} is an async function. Use `await job.step()` for it."))
         saved, result_type = self._begin_step(name, fn)
@@ -99,7 +99,7 @@ class DurableCalls:
 
     def sleep_sync(self, name: str, duration: Duration) -> None:
         """Blocking version of `sleep`, for code that is not running in an event loop."""
-        forbid_on_loop("sleep")
+        self._checked(forbid_on_loop, "sleep")
         drive_sync(self._sleep(name, duration))
 
     @overload
@@ -137,7 +137,7 @@ class DurableCalls:
         self, signal: str, value_type: Any = Any, *, timeout: Duration | None = None, name: str = ""
     ) -> Any:
         """Blocking version of `wait_for_signal`, for code that is not running in an event loop."""
-        forbid_on_loop("wait_for_signal")
+        self._checked(forbid_on_loop, "wait_for_signal")
         return drive_sync(self._wait_for_signal(signal, value_type, timeout, name or signal))
 
     async def call(self, name: str, spec: Spec[T]) -> T:
@@ -157,7 +157,7 @@ class DurableCalls:
 
     def call_sync(self, name: str, spec: Spec[T]) -> T:
         """Blocking version of `call`, for code that is not running in an event loop."""
-        forbid_on_loop("call")
+        self._checked(forbid_on_loop, "call")
         return drive_sync(self._call(name, spec))
 
     @property
@@ -173,6 +173,14 @@ class DurableCalls:
         self._attempt.codec_error = error
         return error
 
+    def _checked(self, check: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call a function that checks how a method was used. A mistake fails the job without further attempts."""
+        try:
+            return check(*args, **kwargs)
+        except (TypeError, ValueError, RuntimeError) as error:
+            self._permanent(error)
+            raise
+
     def _reserve(self, name: str) -> None:
         if not (isinstance(name, str) and name.isprintable() and 0 < len(name.encode()) <= MAX_NAME_BYTES):
             message = f"name: must be printable text of 1 to {MAX_NAME_BYTES} bytes, got {name!r:.200}"
@@ -183,10 +191,7 @@ class DurableCalls:
 
     def _begin_step(self, name: str, fn: Callable[..., Any]) -> tuple[types.Checkpoint | wire.StepResult | None, Any]:
         """Return the step's saved result, if it has one, and its type."""
-        try:
-            result_type = _return_type(fn, name)
-        except TypeError as error:
-            raise self._permanent(error) from None
+        result_type = self._checked(_return_type, fn, name)
         self._reserve(name)
         return self._replay.find(types.CHECKPOINT_KIND_STEP, name), result_type
 
@@ -243,13 +248,13 @@ class DurableCalls:
         yield from self._replay.suspend()
 
     def _sleep(self, name: str, duration: Duration) -> Steps[None]:
-        wait = wire.Wait(kind=types.CHECKPOINT_KIND_SLEEP, duration_ms=durations.parse_ms(duration))
+        wait = wire.Wait(kind=types.CHECKPOINT_KIND_SLEEP, duration_ms=self._checked(durations.parse_ms, duration))
         if not _has_ended(self._begin_wait(wait.kind, name)):
             wait.name = name
             yield from self._suspend(wait)
 
     def _wait_for_signal(self, signal: str, value_type: Any, timeout: Duration | None, name: str) -> Steps[Any]:
-        timeout_ms = None if timeout is None else durations.parse_ms(timeout)
+        timeout_ms = None if timeout is None else self._checked(durations.parse_ms, timeout)
         stored = self._begin_wait(types.CHECKPOINT_KIND_SIGNAL_WAIT, name)
         if stored is not None and stored.status == types.CHECKPOINT_STATUS_TIMED_OUT:
             return None
@@ -259,7 +264,7 @@ class DurableCalls:
         return (yield from self._suspend(wait))
 
     def _call(self, name: str, spec: Spec[T]) -> Steps[T]:
-        require_children({name: spec})
+        self._checked(require_children, {name: spec})
         stored, replay = self._begin_wait(types.CHECKPOINT_KIND_CALL, name), self._replay
         client = self._attempt.definition.app.client
         if stored is None:

@@ -166,6 +166,7 @@ def _flows() -> typer.Typer:
     register(group, "steps", flow_steps.steps)
     register(group, "watch", flows.watch)
     register(group, "approve", flow_steps.approve)
+    register(group, "reject", flow_steps.reject)
     register(group, "retry", flows.retry)
     register(group, "cancel", flows.cancel)
     group.add_typer(_flow_templates(), name="template")

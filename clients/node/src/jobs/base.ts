@@ -156,12 +156,16 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   }
 
   /**
-   * Calls `run` and saves its result as JSON, or returns the result that an earlier run of the processor saved.
+   * Calls `run(...args)` and saves its result as JSON, or returns the result that an earlier run of the processor saved.
    *
    * @param name A name that is unique within the job. In a loop, include the index.
    */
-  async step<Value>(name: string, run: () => Value): Promise<Awaited<Value>> {
-    return (await this.#durable("step").step(name, run)) as Awaited<Value>;
+  async step<Value, Args extends unknown[]>(
+    name: string,
+    run: (...args: Args) => Value,
+    ...args: Args
+  ): Promise<Awaited<Value>> {
+    return (await this.#durable("step").step(name, run as (...args: unknown[]) => unknown, args)) as Awaited<Value>;
   }
 
   /** Suspends the job for `duration` milliseconds. The processor then runs again from the top, and this call returns. */

@@ -53,14 +53,14 @@ export class Replay {
     this.#stored = new Map(attempt.delivery.checkpoints.map((stored) => [`${stored.kind} ${stored.name}`, stored]));
   }
 
-  async step(name: string, run: () => unknown): Promise<unknown> {
+  async step(name: string, run: (...args: unknown[]) => unknown, args: unknown[]): Promise<unknown> {
     permanently(() => callable(run, `the second argument of step "${name}"`));
     const stored = this.#reserve(STEP, name);
     if (stored) return decodePayload(stored.value, stored.contentType);
     try {
       return await this.#holdSuspension(async () => {
         await this.connection.require("durable_handlers");
-        return this.#save(name, await currentStep.run({ replay: this, name }, run));
+        return this.#save(name, await currentStep.run({ replay: this, name }, run, ...args));
       });
     } catch (error) {
       this.#names.delete(name);

@@ -1,4 +1,4 @@
-"""The `anvilmq flow` commands that show and approve steps."""
+"""The `anvilmq flow` commands that show, approve and reject steps."""
 
 from __future__ import annotations
 
@@ -10,6 +10,10 @@ from anvilmq.cli.context import Cli
 from anvilmq.cli.input import values
 from anvilmq.cli.input.options import argument, option
 
+SignalStep = Annotated[
+    str | None, argument("[STEP]", "Name of a signal step. Defaults to the only one that is waiting.")
+]
+
 
 async def steps(
     cli: Cli,
@@ -19,21 +23,25 @@ async def steps(
 ) -> None:
     """Show a flow in running order, with durations and a timeline.
 
-    An arrow points from the steps that a step waits for. This works for both graphs and trees.
+    An arrow points from the steps that a step waits for. This works for both graphs and trees. `-o name` lists the
+    job ID of each step.
     """
     from anvilmq.cli.operations import flow_watching, step_lookup
+    from anvilmq.tooling import flow_steps
 
     async with cli.admin() as admin:
         response = await step_lookup.fetch(admin, flow_id)
+    if cli.printer.format == "name":
+        for step in flow_steps.in_running_order(response.root):
+            cli.terminal.out(step.job.job_id)
+        return
     flow_watching.print_tree(cli, response, fold=not unfolded, as_steps=True)
 
 
 async def approve(
     cli: Cli,
     flow_id: FlowId,
-    step: Annotated[
-        str | None, argument("[STEP]", "Name of a signal step. Defaults to the only one that is waiting.")
-    ] = None,
+    step: SignalStep = None,
     *,
     data: Annotated[
         str | None,
@@ -44,7 +52,8 @@ async def approve(
 ) -> int:
     """Complete a step of a graph that waits for a signal.
 
-    A step that you name can be approved before it starts. To reject a step instead, cancel it with `job cancel`.
+    A step that you name can be approved before it starts. Any data approves it, even `false`. To reject it, use
+    `flow reject`.
 
     \b
     anvilmq flow approve "$FLOW_ID"
@@ -60,6 +69,34 @@ async def approve(
         response = await admin.signal_job(SignalJobRequest(job_id=root.job.job_id, name=name, value=value))
     if cli.printer.format.is_table:
         cli.terminal.out(f"{name} {'was already ' if response.existing else ''}approved")
+    else:
+        cli.printer.value(cli.printer.as_json(response))
+    return exits.SUCCESS
+
+
+async def reject(
+    cli: Cli,
+    flow_id: FlowId,
+    step: SignalStep = None,
+    *,
+    reason: Annotated[str, option("--reason TEXT", "Reason to record on the step.")] = "rejected",
+) -> int:
+    """Cancel a step of a graph that waits for a signal.
+
+    The steps that need it are skipped, those with `runIf: Failed` run, and the flow fails unless the step is optional.
+
+    \b
+    anvilmq flow reject "$FLOW_ID" --reason "the totals are wrong"
+    """
+    from anvilmq.cli.operations import step_lookup
+    from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
+
+    async with cli.admin() as admin:
+        root = (await step_lookup.fetch(admin, flow_id)).root
+        name = step or step_lookup.awaiting_signal(root)
+        response = await admin.cancel_job(CancelJobRequest(job_id=step_lookup.undecided(root, name), reason=reason))
+    if cli.printer.format.is_table:
+        cli.terminal.out(f"{name} rejected")
     else:
         cli.printer.value(cli.printer.as_json(response))
     return exits.SUCCESS

@@ -64,7 +64,9 @@ def exec_command(
 
     if shutil.which(command[0]) is None:
         raise exits.UsageError(
-            "COMMAND", f"{command[0]!r} is not an executable file; check its path and permissions, or use sh -c"
+            "COMMAND",
+            f"{command[0]!r} is not an executable file or a program on PATH; "
+            "check its permissions, start a relative path with ./, or use sh -c",
         )
     app = _create_app(CommandHandler(command, permanent_exit_code or ()).run, queues, flags)
     return _run(cli, app, command[0], flags)

@@ -37,7 +37,9 @@ def from_manifest(document: dict[str, Any], kind: str, spec_type: type[T], build
     """Check a manifest's top-level fields, then call `build` with its name and spec."""
     if (document.get("kind"), document.get("apiVersion")) != (kind, API_VERSION):
         actual = f"{document.get('kind')} ({document.get('apiVersion')})"
-        raise ManifestError(f"expected a {kind} ({API_VERSION}), got {actual}; use kubectl for other resources")
+        is_cronjob = document.get("kind") == "CronJob"
+        remedy = "convert it with `anvilmq import cronjobs`" if is_cronjob else "use kubectl for other resources"
+        raise ManifestError(f"expected a {kind} ({API_VERSION}), got {actual}; {remedy}")
     _reject_unknown(document, ("apiVersion", "kind", "metadata", "spec", "status"))
     metadata = document.get("metadata")
     name = metadata.get("name") if isinstance(metadata, dict) else None

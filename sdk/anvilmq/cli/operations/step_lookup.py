@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from anvilmq.cli import exits
 from anvilmq.tooling import flow_steps
 from anvilmq_proto.v1 import types_pb2
-from anvilmq_proto.v1.flow_service_pb2 import FlowTree, GetFlowRequest, GetFlowResponse
+from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_SIGNAL, FlowTree, GetFlowRequest, GetFlowResponse
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
@@ -20,11 +20,25 @@ async def fetch(admin: Admin, job_id: str) -> GetFlowResponse:
 
 def named(root: FlowTree, name: str) -> str:
     """Return the job ID of a step."""
+    return _find(root, name).job.job_id
+
+
+def undecided(root: FlowTree, name: str) -> str:
+    """Return the job ID of a signal step that has not finished."""
+    step = _find(root, name)
+    if step.node.step.kind != STEP_KIND_SIGNAL:
+        raise exits.UsageError("STEP", f"{name!r} is not a signal step; use `anvilmq job cancel {step.job.job_id}`")
+    if step.job.finished_at_ms:
+        raise exits.CommandExit(exits.CONFLICT, f"error: the step {name!r} is already {step.phase}")
+    return step.job.job_id
+
+
+def _find(root: FlowTree, name: str) -> flow_steps.FlowStep:
     steps = _steps(root)
     if (step := next((step for step in steps if step.name == name), None)) is None:
         known = ", ".join(step.name for step in steps[:20])
         raise exits.CommandExit(exits.NOT_FOUND, f"error: the flow has no step {name!r}; its steps include {known}")
-    return step.job.job_id
+    return step
 
 
 def awaiting_signal(root: FlowTree) -> str:

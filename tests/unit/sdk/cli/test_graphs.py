@@ -67,6 +67,20 @@ def test_steps_are_drawn_in_running_order_and_can_be_approved(shell, broker, flo
     )
 
 
+def test_rejected_step_skips_its_dependents_and_fails_the_flow(shell, broker, flow_id):
+    broker.complete(broker.claim("etl"), b"true")
+    assert "'publish' is not a signal step" in shell.run("flow reject", flow_id, "publish").err
+    assert shell.run("flow reject --reason wrong", flow_id).out == "approve rejected\n"
+    assert "is already cancelled" in shell.run("flow reject", flow_id, "approve").err
+    broker.complete(broker.claim("mail"))
+    watched = shell.run("flow watch", flow_id)
+    assert watched.code == 1
+    assert [line.split(" ← ")[0] for line in watched.lines if " skipped " in line] == ["publish"]
+    step_ids = shell.run("flow steps -o name", flow_id).lines
+    assert len(step_ids) == 5
+    assert "wrong" in shell.run("job get", step_ids[2]).out
+
+
 def test_a_failed_item_is_shown_and_the_flow_can_be_retried_from_a_step(shell, broker, flow_id):
     broker.fail(broker.claim("etl"), "bad \x1b[2Jfile")
     drawn = shell.run("flow steps", flow_id, tty=True).out
