@@ -22,6 +22,7 @@ OPEN: Final = {
     ".metadata",
     ".spec.jobTemplate.data",
     ".spec.nodes[].job.data",
+    ".spec.steps[].job.data",
     ".spec.podTemplate.affinity",
     ".spec.podTemplate.metadata",
     ".spec.podTemplate.spec",

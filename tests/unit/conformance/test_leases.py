@@ -349,7 +349,8 @@ def test_stall_emits_freed_and_queued_effects(store: StoreDriver) -> None:
     added = store.add_one()
     running = store.start()
     store.stall(running)
-    freed, queued = store.effects
+    freed, queued, setback = store.effects
+    assert setback == protocol.Setback("mail", added, failed=False)
     assert freed == protocol.Freed("mail", added.number, running.token, AttemptOutcome.STALLED, store.now_ms)
     assert isinstance(queued, protocol.Queued)
     assert queued.ready_at_ms <= store.now_ms

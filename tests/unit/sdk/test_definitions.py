@@ -177,7 +177,7 @@ async def test_waiting_for_a_result_in_a_handler_warns_once(app, caplog):
     async with testing.env(app):
         await (await outer.add(None)).result()
     [warning] = [message for message in caplog.messages if message.startswith("result_awaited_in_handler")]
-    assert "add_children" in warning
+    assert "job.call()" in warning
 
 
 @pytest.mark.parametrize(("max_attempts", "errors"), [(1, 1), (2, 0)])
