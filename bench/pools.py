@@ -27,6 +27,7 @@ ABOUT = "Pod handlers beside native CronJobs and Jobs, waking from zero, and a r
 _CLOCK = pools.container("date +%s.%N")
 _TEMPLATE = {"spec": {"containers": [_CLOCK], "restartPolicy": "Never"}}
 _SCHEDULER_SECOND = 30
+_RUNNER_STATUS = "cat $(grep -l '^Name:.python3' /proc/[0-9]*/status)"
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -129,7 +130,7 @@ def _wake(kubectl: Kubectl, app: Anvil, runs: int) -> report.Result:
 
 def _memory(kubectl: Kubectl, app: Anvil, count: int) -> report.Result:
     def measure() -> list[dict[str, float]]:
-        status = kubectl.exec("deployment/anvilmq-pool-pods", "cat", "/proc/1/status").stdout
+        status = kubectl.exec("deployment/anvilmq-pool-pods", "sh", "-c", _RUNNER_STATUS).stdout
         return [{key: int(value) / 1_024 for key, value in re.findall(r"(VmRSS|VmHWM):\s+(\d+)", status)}]
 
     idle = measure()

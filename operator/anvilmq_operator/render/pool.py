@@ -158,6 +158,9 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
         "automountServiceAccountToken": spec.runs_pods,
         # Service links would inject variables such as ANVILMQ_PORT, which look like settings.
         "enableServiceLinks": False,
+        # As PID 1, a worker would ignore a SIGTERM that arrives before it has a handler. The kubelet sends only one, so
+        # a pod that is deleted while it starts would keep taking jobs for the whole grace period.
+        "shareProcessNamespace": True,
         "terminationGracePeriodSeconds": spec.grace_seconds + _EXIT_MARGIN_S,
         "securityContext": pod.security(environment.defaults.pod_template.security_context),
         "containers": [{key: value for key, value in container.items() if value}],

@@ -28,8 +28,6 @@ BROKER_WAIT_S: Final = 120.0
 
 def main() -> int:
     """Run the runner and return its exit code."""
-    # As PID 1, the process would ignore SIGTERM until the worker has started.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     telemetry.configure_logs("info", "json")
     try:
         asyncio.run(_serve(settings.read_config()))

@@ -147,6 +147,13 @@ def test_handlers_run_as_steps_of_a_flow(app):
     assert root.result_sync(timeout=WAIT)["payload"] == '"root"'
 
 
+def test_worker_that_has_no_signal_handler_yet_stops_when_its_pool_is_deleted(app, shared):
+    shared.apply(pool("starting", image=images.STOCK, command=["sleep", "3600"]))
+    shared.wait("--for=condition=Ready", "workerpool/starting")
+    shared("delete", "workerpool/starting")
+    wait_until(lambda: not pools.workers(shared, "starting"), "the worker has exited")
+
+
 def test_invalid_templates_are_reported_before_any_job_needs_them(app, shared):
     handlers = [
         pod_handler("typo", container("true", imagePulPolicy="Never")),
