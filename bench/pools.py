@@ -11,10 +11,13 @@ import argparse
 import re
 import secrets
 import time
+from functools import partial
+from typing import Any
 
 from kubernetes import client, config
 
 from anvilmq import Anvil
+from anvilmq.handles import Handle
 from bench import report
 from tests.e2e.kubernetes import pools, resources
 from tests.e2e.kubernetes.waiting import wait_until
@@ -72,7 +75,8 @@ def _start_latency(kubectl: Kubectl, app: Anvil, runs: int) -> report.Result:
 def _on_demand(kubectl: Kubectl, app: Anvil, runs: int) -> tuple[list[float], list[float]]:
     """Alternate between creating a Job and adding a job. Both use a connection that is already open."""
     native, ours = [], []
-    batch = client.BatchV1Api(config.new_client_from_config(str(settings.KUBECONFIG)))
+    connect: Any = config.new_client_from_config
+    batch: Any = client.BatchV1Api(connect(str(settings.KUBECONFIG)))
     for number in range(runs + 1):
         name, began = f"native-{number}", time.time()
         batch.create_namespaced_job(kubectl.namespace, {"metadata": {"name": name}, "spec": {"template": _TEMPLATE}})
@@ -95,7 +99,8 @@ def _scheduled(kubectl: Kubectl, runs: int) -> tuple[list[float], list[float]]:
         {"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "clock"}, "spec": spec},
         resources.scheduler("clock", schedule=f"{_SCHEDULER_SECOND} * * * * *", jobTemplate=job),
     )
-    native, ours = [], []
+    native: list[float] = []
+    ours: list[float] = []
     for _ in range(runs):
         for samples, selector, second in (
             (native, "cron=native", 0),
@@ -121,6 +126,7 @@ def _wake(kubectl: Kubectl, app: Anvil, runs: int) -> report.Result:
             time.sleep(3 + 2 * number / runs)  # Spread the runs over the operator's polling interval.
             began = time.time()
             handle = app.ref("idle", "clock").add_sync(None)
+            assert watch.stdout is not None
             watch.stdout.readline()
             created_s = time.time() - began
         samples.append({"created": created_s, "started": handle.result_sync(timeout=pools.WAIT) - began})
@@ -133,9 +139,12 @@ def _memory(kubectl: Kubectl, app: Anvil, count: int) -> report.Result:
         status = kubectl.exec("deployment/anvilmq-pool-pods", "sh", "-c", _RUNNER_STATUS).stdout
         return [{key: int(value) / 1_024 for key, value in re.findall(r"(VmRSS|VmHWM):\s+(\d+)", status)}]
 
+    def has_logged(handle: Handle[Any]) -> bool:
+        return sum("UTC" in line for line in pools.log(app, handle)) > 5
+
     idle = measure()
     for handle in [app.ref("pods", "chatter").add_sync(None) for _ in range(count)]:
-        wait_until(lambda handle=handle: sum("UTC" in line for line in pools.log(app, handle)) > 5, "a log", 900)
+        wait_until(partial(has_logged, handle), "a log", 900)
     columns = [report.Column("VmRSS", "RSS, MiB"), report.Column("VmHWM", "peak RSS, MiB")]
     cases = [report.Case("idle", idle), report.Case(f"{count} running pods", measure())]
     return report.Result(NAME, "Memory of a runner", columns, cases)

@@ -2,36 +2,40 @@
 
 import base64
 import threading
+from collections.abc import Sequence
 from contextlib import contextmanager
+from typing import Any
 
 from anvilmq import Anvil
+from anvilmq.handles import Handle
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 from tests.e2e.kubernetes.resources import ADMIN, BROKER, POD, resource
 from tests.support.broker_process import free_ports
 from tools.cluster import images
 from tools.cluster.examples import RESTRICTED
+from tools.cluster.kubectl import Kubectl, Object
 
 WAIT = "240s"
 JOB_PODS = "anvilmq.io/job-id"
 
 
-def pool(name, **spec):
+def pool(name: str, **spec: object) -> Object:
     """Return a WorkerPool for the queue with the same name."""
     return resource("WorkerPool", name, {"queues": [name], **spec})
 
 
-def container(script, name="main", **fields):
+def container(script: str, name: str = "main", **fields: object) -> Object:
     """Return a container that runs a shell script in the stock image."""
     resources = {"requests": {"cpu": "5m"}}
-    base = {"name": name, "image": images.STOCK, "securityContext": RESTRICTED, "resources": resources}
+    base: Object = {"name": name, "image": images.STOCK, "securityContext": RESTRICTED, "resources": resources}
     return base | {"command": ["sh", "-c", script], **fields}
 
 
-def pod_handler(name, *containers, spec=None, **options):
+def pod_handler(name: str, *containers: Object, spec: Object | None = None, **options: object) -> Object:
     return {"name": name, "pod": {"spec": {"containers": list(containers), **(spec or {})}}, **options}
 
 
-def workers(kubectl, name):
+def workers(kubectl: Kubectl, name: str) -> Sequence[Object]:
     """Return the pool's worker or runner pods, including those that are terminating."""
     return kubectl.list("pods", f"anvilmq.io/pool={name},app.kubernetes.io/component=worker")
 
@@ -74,7 +78,7 @@ def stored(app, handle):
     return app.client.call(job_service_pb2.GetJobResponse, request, timeout_s=60).result().job
 
 
-def log(app, handle):
+def log(app: Anvil, handle: Handle[Any]) -> list[str]:
     request = job_service_pb2.ListJobLogsRequest(job_id=handle.id, page_size=1000)
     response = app.client.call(job_service_pb2.ListJobLogsResponse, request, timeout_s=60).result()
     return [line.line for line in response.lines]
