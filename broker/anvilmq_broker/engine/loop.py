@@ -463,7 +463,7 @@ class Engine:
         self._hub.flush()
 
     def _get_jobs(self, peer: Peer, calls: dict[int, GetJob], now_ms: int) -> None:
-        """Answer a GetJob query together with those from the same gateway that directly follow it."""
+        """Run a GetJob query together with those from the same gateway that directly follow it."""
         waiting = self.memory.queries
         while waiting and len(calls) < MAX_JOBS_PER_READ:
             next_peer, call, query = waiting[0]

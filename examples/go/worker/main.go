@@ -83,9 +83,9 @@ func run(client pb.WorkerServiceClient, job *pb.Delivery) {
 	} else {
 		outcome.Outcome, outcome.Error = pb.SettleOutcome_SETTLE_OUTCOME_FAIL, &pb.JobError{Message: err.Error()}
 	}
-	patience, cancel := context.WithTimeout(context.Background(), time.Duration(job.LeaseMs)*time.Millisecond)
+	leased, cancel := context.WithTimeout(context.Background(), time.Duration(job.LeaseMs)*time.Millisecond)
 	defer cancel()
-	settled, err := retry(patience, client.SettleJobs, &pb.SettleJobsRequest{Settlements: []*pb.Settlement{outcome}})
+	settled, err := retry(leased, client.SettleJobs, &pb.SettleJobsRequest{Settlements: []*pb.Settlement{outcome}})
 	if err != nil || len(settled.Errors) > 0 {
 		log.Printf("job %s was not settled: %v %v", job.JobId, err, settled.GetErrors())
 	}

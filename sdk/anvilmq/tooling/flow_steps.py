@@ -41,7 +41,7 @@ class FlowStep(NamedTuple):
 
     @property
     def phase(self) -> Phase:
-        """The job's state, with skipping and the kinds of waiting told apart."""
+        """The job's state, with separate values for a skipped step and for each kind of waiting."""
         job = self.job
         if job.finish_reason in SKIP_REASONS:
             return "skipped"

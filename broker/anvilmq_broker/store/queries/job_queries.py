@@ -30,7 +30,7 @@ from anvilmq_broker.store.rows import checkpoint_rows, group_rows, job_rows
 
 
 def get_jobs(cache: Cache, db: Database, queries: Sequence[GetJob], now_ms: int) -> list[JobFound | Rejection]:
-    """Answer several queries, which share the statements that load the jobs."""
+    """Run several queries, which share the statements that load the jobs."""
     loaded = records.load_jobs(cache, db, sorted({query.ref.number for query in queries}))
     found = {job.ref: (job, labels, node) for job, labels, node in loaded}
     full = sorted({query.ref.number for query in queries if query.full and query.ref in found})
@@ -38,12 +38,12 @@ def get_jobs(cache: Cache, db: Database, queries: Sequence[GetJob], now_ms: int)
     bodies = records.bodies_of(db, full) if full else {}
     attempts = records.attempts_of(db, detailed) if detailed else {}
 
-    def answer(query: GetJob) -> JobFound:
+    def respond(query: GetJob) -> JobFound:
         job, labels, node = found[query.ref]
         body = bodies[job.number] if query.full else view.Body(labels=job_rows.unpack_strings(labels))
         return _describe(cache, db, query, now_ms, job=job, body=body, attempts=attempts.get(job.number, []), node=node)
 
-    return [answer(query) if query.ref in found else rejections.job_not_found(query.ref) for query in queries]
+    return [respond(query) if query.ref in found else rejections.job_not_found(query.ref) for query in queries]
 
 
 def _describe(
