@@ -28,10 +28,10 @@ async def test_missing_queue_crd_and_namespace_do_not_stop_the_operator(tmp_path
         ]
         process = await asyncio.create_subprocess_exec(sys.executable, "-m", "anvilmq_operator", *flags)
         try:
-            await wait_until(lambda: len(api.watches) == 49 * 6 and "status" in scheduler)
+            await wait_until(lambda: len(api.watches) == 49 * 7 and "status" in scheduler)
             api.served.add("Queue")
             api.denied_namespaces.clear()
-            await wait_until(lambda: len(api.watches) == 50 * 7)
+            await wait_until(lambda: len(api.watches) == 50 * 8)
         finally:
             process.kill()
             await process.wait()
