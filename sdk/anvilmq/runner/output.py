@@ -89,7 +89,7 @@ class ResultBuffer:
         if not self.is_truncated:
             try:
                 return msgspec.json.decode(self.data.decode(), type=msgspec.Raw).copy()
-            except (ValueError, RecursionError):
+            except (msgspec.DecodeError, ValueError, RecursionError):
                 pass
         text = self.data.decode(errors="replace").removesuffix("\n")
         # Escapes make the encoded text longer, by up to six bytes for each character.

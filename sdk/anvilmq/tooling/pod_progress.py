@@ -17,5 +17,5 @@ def pod_name(progress_json: str) -> str:
     """Return the name of the job's latest pod, or an empty string if no pod handler has run it."""
     try:
         return msgspec.json.decode(progress_json, type=_Progress).pod
-    except (ValueError, RecursionError):
+    except (msgspec.DecodeError, ValueError, RecursionError):
         return ""

@@ -106,7 +106,7 @@ def _parse(data: bytes, source: str) -> Any:
         # msgspec silently keeps the last of two equal keys, so check for them separately.
         json.loads(data, object_pairs_hook=check_keys)
         return msgspec.json.decode(data)
-    except (ValueError, RecursionError):
+    except (msgspec.DecodeError, ValueError, RecursionError):
         try:
             return yaml_loader.load_all(data)
         except ValueError as error:

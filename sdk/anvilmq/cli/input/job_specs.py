@@ -300,7 +300,7 @@ def _decode(line: bytes, type_: type[T]) -> T:
         return msgspec.json.decode(line, type=type_)
     except msgspec.ValidationError:
         raise
-    except (ValueError, RecursionError) as error:
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise LineError(f"is not valid JSON: {error}") from error
 
 

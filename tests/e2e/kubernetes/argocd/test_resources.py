@@ -71,7 +71,8 @@ def test_examples_become_healthy_and_do_not_drift(app, kubectl):
     sync(app, *schedulers, pool)
     operation = app.last_sync()
     assert operation["phase"] == "Succeeded"
-    assert "autoHealAttemptsCount" not in operation["operation"]["sync"]
+    # Argo CD can repeat a wave because its cache is stale, so the number of self-heals is no sign of drift.
+    assert {kubectl.get(reference(manifest))["metadata"]["generation"] for manifest in (*schedulers, pool)} == {1}
 
     app.refresh()
 
