@@ -78,7 +78,7 @@ class Source:
             raise UsageError("FILE", f"a JSON array is limited to {files.MAX_BYTES >> 20} MiB; {remedy}")
         try:
             return msgspec.json.decode(data.removeprefix(BOM_UTF8), type=list[msgspec.Raw])
-        except (ValueError, RecursionError) as error:
+        except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise UsageError("FILE", f"{self.name} is not a valid JSON array: {error}") from error
 
 

@@ -94,7 +94,7 @@ def _check_json(flag: str, data: bytes, source: str, remedy: str) -> None:
         raise UsageError(flag, f"{source} {wrong_encoding}")
     try:
         msgspec.json.decode(data)
-    except (ValueError, RecursionError) as error:
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise UsageError(flag, f"{source} is not valid JSON: {error}{'; ' if remedy else ''}{remedy}") from error
 
 

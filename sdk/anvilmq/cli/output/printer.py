@@ -144,7 +144,7 @@ def _decode_payloads(message: Message, fields: dict[str, Any]) -> None:
         if isinstance(value, bytes) and field.name in {"data", "result"}:
             content_type = fields.get("contentType" if field.name == "data" else "resultContentType")
             if content_type in {None, "application/json"}:
-                with contextlib.suppress(ValueError, RecursionError):
+                with contextlib.suppress(msgspec.DecodeError, ValueError, RecursionError):
                     fields[f"decoded{field.name.title()}"] = msgspec.json.decode(value)
                     del fields[field.name]
         elif field.message_type and not field.message_type.GetOptions().map_entry:
