@@ -59,7 +59,7 @@ async def _put_to_sleep(broker: Broker, jobs: int) -> None:
     async with app, app.worker(concurrency=200):
         for first in range(0, jobs, 1_000):
             await app.add_bulk([sleeper.spec(None)] * min(1_000, jobs - first))
-        while broker.counted('anvilmq_attempts_total{queue="idle-0",outcome="suspended"') < jobs:  # noqa: ASYNC110
+        while broker.counted('anvilmq_attempts_total{outcome="suspended",queue="idle-0"') < jobs:  # noqa: ASYNC110
             await asyncio.sleep(0.5)
 
 
