@@ -6,7 +6,7 @@ _INSTALL = ("npm", "install", "--ignore-scripts", "--prefer-offline", "--no-audi
 
 
 def install(directory, *packages):
-    """Create a project with the client, the packages that stand in for BullMQ and GroupMQ, and these other packages."""
+    """Create a project with the client, the alias packages for BullMQ and GroupMQ, and these other packages."""
     # Skip the rebuild, because other tests are using the compiled files.
     pack = ("npm", "pack", "--ignore-scripts", "--pack-destination", directory)
     client, bullmq, groupmq = run(*pack, ".", "./bullmq", "./groupmq").split()

@@ -1,4 +1,4 @@
-# Stands in for a stock image in the tests of pod handlers. It has a shell and Python, and nothing from AnvilMQ.
+# The tests of pod handlers use this as a stock image. It has a shell and Python, and nothing from AnvilMQ.
 ARG BASE
 
 FROM ${BASE}

@@ -2,6 +2,7 @@ import { ignoreNotFound } from "../errors";
 import * as api from "../generated/api";
 import { STATES } from "../job";
 import type { JobFields, JobProgress } from "../jobs/base";
+import { readChildren } from "../jobs/lookup";
 import { decodeLeniently, type Untyped } from "../payloads";
 import { POLICIES } from "../producer/schedulers";
 import { QueueBase, type RetryJobsOptions } from "../queues/base";
@@ -263,7 +264,7 @@ export class Queue<
     end: number,
   ): Promise<{ items: { id: string; v?: Untyped }[]; jobs: JobJson[]; total: number }> {
     const jobId = (await this.find(parentId, api.JobView.BASIC))?.jobId;
-    const all = jobId ? await this.connection.collect("GetChildrenValues", { jobId }, (page) => page.children) : [];
+    const all = jobId ? await readChildren(this.connection, jobId) : [];
     const children = all.filter(({ state }) => (state === STATES.completed) === (type === "processed"));
     const result = { items: [] as { id: string; v?: Untyped }[], jobs: [] as JobJson[], total: children.length };
     for (const child of selectRange(children, start, end, true)) {

@@ -1,6 +1,7 @@
 import { status } from "@grpc/grpc-js";
 import { AnvilError } from "../errors";
 import type { Job } from "../job";
+import { readChildren } from "../jobs/lookup";
 import { decodePayload, encodePayload, type Untyped } from "../payloads";
 import type { Connection } from "../transport/connection";
 import type { WaitOptions } from "../wait";
@@ -34,7 +35,7 @@ export class GraphRun<Result = Untyped> {
     });
     if (!isComplete) {
       // The root omits results that are too large or are not JSON.
-      const steps = await this.#connection.collect("GetChildrenValues", { jobId: this.id }, (page) => page.children);
+      const steps = await readChildren(this.#connection, this.id);
       for (const { key, value, valueContentType } of steps) results.set(key, decodePayload(value, valueContentType));
     }
     return mapShape(this.#shape, ({ name }) => {

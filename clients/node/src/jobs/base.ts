@@ -10,7 +10,7 @@ import type { Connection } from "../transport/connection";
 import { boolean, check, delayMs, oneOf, shape } from "../validation";
 import { type Attempt, claimedAttempts } from "../worker/attempt";
 import { checkCheckpointName, Replay, type SignalWaitOptions } from "./durable";
-import { isFinished, readJob } from "./lookup";
+import { isFinished, readChildren, readJob } from "./lookup";
 import { Reporter } from "./reporter";
 
 export type JobProgress = string | boolean | number | object;
@@ -335,8 +335,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   }
 
   protected children(): Promise<api.ChildValue[]> {
-    const request = { jobId: this.brokerId, pageSize: 1000 };
-    return this.connection.collect("GetChildrenValues", request, (page) => page.children);
+    return readChildren(this.connection, this.brokerId);
   }
 
   protected childKey(child: api.ChildValue): string {

@@ -13,6 +13,7 @@ import type { Connection } from "../transport/connection";
 import { specFeatures } from "../transport/features";
 import { callable, check, delayMs, shape } from "../validation";
 import type { Attempt } from "../worker/attempt";
+import { readChildren } from "./lookup";
 
 export interface SignalWaitOptions {
   /** Milliseconds after which the wait returns null. Without it, the job waits indefinitely. */
@@ -168,8 +169,7 @@ export class Replay {
   }
 
   async #findChild(name: string): Promise<api.ChildValue> {
-    const request = { jobId: this.attempt.jobId, pageSize: 1000 };
-    this.#children ??= this.connection.collect("GetChildrenValues", request, (page) => page.children);
+    this.#children ??= readChildren(this.connection, this.attempt.jobId);
     const child = (await this.#children).find(({ key }) => key === name);
     if (child) return child;
     throw new UnrecoverableError(

@@ -27,6 +27,11 @@ export async function findJob(
   return (await connection.call("GetJob", { queue, customId: id, view }).catch(ignoreNotFound))?.job ?? undefined;
 }
 
+/** Returns the state and outcome of each of a job's direct children. */
+export function readChildren(connection: Connection, jobId: string): Promise<api.ChildValue[]> {
+  return connection.collect("GetChildrenValues", { jobId, pageSize: 1000 }, (page) => page.children);
+}
+
 export function isFinished({ state }: { state: api.JobState }): boolean {
   return state >= api.JobState.COMPLETED;
 }

@@ -3,7 +3,7 @@ import { Operations } from "../async";
 import { AnvilError, closedError, hasReason, ignoreNotFound, isTransient } from "../errors";
 import * as api from "../generated/api";
 import type { Spec } from "../job-options";
-import { findJob } from "../jobs/lookup";
+import { findJob, readChildren } from "../jobs/lookup";
 import type { Init } from "../transport/codec";
 import type { Connection } from "../transport/connection";
 import { specFeatures } from "../transport/features";
@@ -145,9 +145,7 @@ export class FlowWriter {
   async #findExisting(node: FlowNode, jobId: string): Promise<StoredNode> {
     if (!node.children.length) return { jobId, node, children: [] };
     // The flow is stored, so a failed lookup must not be reported as a failed add.
-    const stored = await this.connection
-      .collect("GetChildrenValues", { jobId }, (page) => page.children)
-      .catch(() => []);
+    const stored = await readChildren(this.connection, jobId).catch(() => []);
     const ids = new Map(stored.map((child) => [child.key, child.jobId]));
     const children: StoredNode[] = [];
     for (const [index, child] of node.children.entries()) {
