@@ -2,7 +2,7 @@
 
 import base64
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -40,23 +40,23 @@ def workers(kubectl: Kubectl, name: str) -> Sequence[Object]:
     return kubectl.list("pods", f"anvilmq.io/pool={name},app.kubernetes.io/component=worker")
 
 
-def allow_any_pod(kubectl):
+def allow_any_pod(kubectl: Kubectl) -> None:
     """Stop enforcing the restricted Pod Security Standard, as in a default namespace."""
     kubectl("label", "namespace", kubectl.namespace, "pod-security.kubernetes.io/enforce-")
 
 
 @contextmanager
-def connected(kubectl):
+def connected(kubectl: Kubectl) -> Iterator[Anvil]:
     """Provide an app with the admin token. Its forwarded port is reopened if the broker restarts."""
     kubectl.wait("--for=create", BROKER)
     kubectl.wait("--for=condition=Ready", BROKER)
     token = base64.b64decode(kubectl.get(ADMIN)["data"]["token"]).decode()
     (port,), stop, opened = free_ports(1), threading.Event(), threading.Event()
 
-    def forward():
+    def forward() -> None:
         while not stop.is_set():
             with kubectl.popen("port-forward", POD, f"{port}:50051", "--address=127.0.0.1") as process:
-                if process.stdout.readline():
+                if process.stdout and process.stdout.readline():
                     opened.set()
                 while not stop.wait(0.2) and process.poll() is None:
                     pass
@@ -72,7 +72,7 @@ def connected(kubectl):
         thread.join()
 
 
-def stored(app, handle):
+def stored(app: Anvil, handle: Handle[Any]) -> types_pb2.Job:
     """Return the broker's full record of a job."""
     request = job_service_pb2.GetJobRequest(job_id=handle.id, view=types_pb2.JOB_VIEW_FULL)
     return app.client.call(job_service_pb2.GetJobResponse, request, timeout_s=60).result().job
