@@ -117,7 +117,7 @@ def _scheduled(kubectl: Kubectl, runs: int) -> tuple[list[float], list[float]]:
 def _wake(kubectl: Kubectl, app: Anvil, runs: int) -> report.Result:
     command = ["anvilmq", "worker", "exec", "--queues=idle", "--", "date", "+%s.%N"]
     replicas = {"min": 0, "max": 1, "scaleDownSeconds": 0}
-    kubectl.apply(pools.pool("idle", image=images.reference("worker"), command=command, replicas=replicas))
+    kubectl.apply(pools.pool("idle", image=images.IMAGE, command=command, replicas=replicas))
     samples = []
     for number in range(runs):
         kubectl.wait_for_reason("workerpool/idle", "Idle")

@@ -6,16 +6,17 @@ usage() {
     cat <<'EOF'
 Usage: images/push.sh REGISTRY TAG [BUILD_FLAG...]
 
-Build the AnvilMQ images and push them as REGISTRY/anvilmq-IMAGE:TAG.
+Build the AnvilMQ images and push them. The image named anvilmq contains every program, and is pushed as
+REGISTRY/anvilmq:TAG. The others are pushed as REGISTRY/anvilmq-IMAGE:TAG.
 Any further arguments are passed to `docker build` or `podman build`.
 
 Environment variables:
   ENGINE         docker or podman (default: the first of them that works)
   ARCHITECTURES  CPU architectures of your nodes: amd64, arm64 or "amd64 arm64" (default: amd64)
-  IMAGES         Images to build (default: "operator broker worker")
+  IMAGES         Images to build: anvilmq, operator, broker or worker (default: "operator broker worker")
 
 Example:
-  images/push.sh registry.example.com/team "$(git rev-parse --short HEAD)"
+  IMAGES=anvilmq images/push.sh registry.example.com/team "$(git rev-parse --short HEAD)"
 EOF
 }
 
@@ -60,18 +61,19 @@ images=${IMAGES:-operator broker worker}
     fail "TAG must be up to 122 letters, digits, dots, hyphens and underscores, such as 1.0.2, got '$tag'"
 [[ "$architectures " =~ ^((amd64|arm64)\ +)+$ ]] ||
     fail "ARCHITECTURES must list amd64 or arm64, separated by spaces, got '$architectures'"
-[[ "$images " =~ ^((operator|broker|worker)\ +)+$ ]] ||
-    fail "IMAGES must list operator, broker or worker, separated by spaces, got '$images'"
+[[ "$images " =~ ^((anvilmq|operator|broker|worker)\ +)+$ ]] ||
+    fail "IMAGES must list anvilmq, operator, broker or worker, separated by spaces, got '$images'"
 [[ ${ENGINE:-docker} =~ ^(docker|podman)$ ]] || fail "ENGINE must be docker or podman, got '$ENGINE'"
 select_engine
 
 root=$(dirname "$0")/..
 for image in $images; do
-    name=$registry/anvilmq-$image:$tag
+    name=$registry/anvilmq-$image:$tag dockerfile=$root/images/$image/Dockerfile
+    if [[ $image == anvilmq ]]; then name=$registry/anvilmq:$tag dockerfile=$root/images/Dockerfile; fi
     variants=()
     for architecture in $architectures; do
         echo "Building $name for $architecture" >&2
-        "$engine" build --platform "linux/$architecture" --file "$root/images/$image/Dockerfile" \
+        "$engine" build --platform "linux/$architecture" --file "$dockerfile" \
             --tag "$name-$architecture" "$@" "$root" >&2 ||
             fail "cannot build $image for $architecture; if the cause is 'exec format error', install qemu-user-static"
         "$engine" push "$name-$architecture" >&2 ||

@@ -1,7 +1,8 @@
 # Default values for the AnvilMQ chart. The operator always runs as a single replica. Brokers, schedules and workers
 # keep running while it is down.
 
-# Operator image.
+# Image of the operator and of WorkerPool runners. The AnvilMQ image contains every program, so you can give image and
+# brokerImage the same values.
 image:
   # Image repository, including the registry. The default name is not published and is never pulled, so it works only
   # for an image that you have loaded onto the nodes.

@@ -13,9 +13,9 @@ spec:
     helm:
       releaseName: anvilmq
       valuesObject:
-        # Use the registry and tag that you passed to images/push.sh.
-        image: {repository: registry.example.com/anvilmq-operator, tag: "0.1.0"}
-        brokerImage: {repository: registry.example.com/anvilmq-broker, tag: "0.1.0"}
+        # Push this image with: IMAGES=anvilmq images/push.sh registry.example.com 0.2.0
+        image: {repository: registry.example.com/anvilmq, tag: "0.2.0"}
+        brokerImage: {repository: registry.example.com/anvilmq, tag: "0.2.0"}
   destination: {server: "https://kubernetes.default.svc", namespace: anvilmq-system}
   syncPolicy:
     automated: {prune: true, selfHeal: true}

@@ -1,4 +1,4 @@
-# The AnvilMQ broker, with the dashboard and the CLI.
+# The broker under its own name. The build stage matches images/Dockerfile, so the two share their cached layers.
 # Run this in the repository root: docker build --file images/broker/Dockerfile --tag anvilmq-broker .
 ARG BASE=docker.io/library/python:3.13-slim
 
@@ -8,7 +8,7 @@ WORKDIR /src
 COPY images/ images/
 COPY pyproject.toml requirements.lock ./
 RUN sh images/install.sh tools
-RUN python3 -m venv --without-pip /opt/anvilmq && sh images/install.sh dependencies broker dashboard postgres s3
+RUN python3 -m venv /opt/anvilmq && sh images/install.sh dependencies broker dashboard http operator postgres s3
 COPY . .
 RUN sh images/install.sh package && install -d -m 770 /rootfs/data
 
@@ -24,3 +24,4 @@ COPY --from=build --chown=65532:0 /rootfs/ /
 COPY --from=build /opt/anvilmq /opt/anvilmq
 COPY --from=build /opt/package /opt/anvilmq
 USER 65532:65532
+LABEL org.opencontainers.image.title="AnvilMQ" org.opencontainers.image.version="0.2.0"

@@ -1,4 +1,4 @@
-# The AnvilMQ operator.
+# The operator under its own name. The build stage matches images/Dockerfile, so the two share their cached layers.
 # Run this in the repository root: docker build --file images/operator/Dockerfile --tag anvilmq-operator .
 ARG BASE=docker.io/library/python:3.13-slim
 
@@ -8,9 +8,9 @@ WORKDIR /src
 COPY images/ images/
 COPY pyproject.toml requirements.lock ./
 RUN sh images/install.sh tools
-RUN python3 -m venv --without-pip /opt/anvilmq && sh images/install.sh dependencies operator
+RUN python3 -m venv /opt/anvilmq && sh images/install.sh dependencies broker dashboard http operator postgres s3
 COPY . .
-RUN sh images/install.sh package
+RUN sh images/install.sh package && install -d -m 770 /rootfs/data
 
 FROM ${BASE}
 # kopf needs LOGNAME because the user has no entry in /etc/passwd.
@@ -21,3 +21,4 @@ ENTRYPOINT ["anvilmq-operator"]
 COPY --from=build /opt/anvilmq /opt/anvilmq
 COPY --from=build /opt/package /opt/anvilmq
 USER 65532:65532
+LABEL org.opencontainers.image.title="AnvilMQ" org.opencontainers.image.version="0.2.0"

@@ -1,4 +1,4 @@
-# A base image for workers, with the SDK, the CLI and pip. examples/worker shows how to extend it.
+# A smaller base image for workers, with only the SDK, the CLI and pip. examples/worker shows how to extend it.
 # Run this in the repository root: docker build --file images/worker/Dockerfile --tag anvilmq-worker .
 ARG BASE=docker.io/library/python:3.13-slim
 
@@ -21,3 +21,4 @@ ENTRYPOINT ["anvilmq"]
 COPY --from=build --chown=65532:65532 /opt/anvilmq /opt/anvilmq
 COPY --from=build --chown=65532:65532 /opt/package /opt/anvilmq
 USER 65532:65532
+LABEL org.opencontainers.image.title="AnvilMQ" org.opencontainers.image.version="0.2.0"

@@ -31,23 +31,13 @@ def main() -> None:
 
 
 def _build_images(options: argparse.Namespace) -> None:
-    names = options.names or images.NAMES
-    if unknown := sorted(set(names) - set(images.NAMES)):
-        raise CommandError(f"unknown image {unknown[0]!r}; choose from {', '.join(images.NAMES)}")
     if options.context_only:
-        for name in names:
-            images.copy_context(images.OUTPUT / name)
-            print(images.OUTPUT / name)
+        images.copy_context(images.OUTPUT / "context")
+        print(images.OUTPUT / "context")
         return
     engine = lifecycle.select_engine()
     engine.install()
-    images.build(engine, names)
-    images.OUTPUT.mkdir(parents=True, exist_ok=True)
-    for name in names:
-        archive = images.OUTPUT / f"{name}.tar"
-        archive.unlink(missing_ok=True)
-        engine.save(archive, images.reference(name))
-        print(archive)
+    print(images.export(engine))
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -59,9 +49,8 @@ def _parser() -> argparse.ArgumentParser:
     run = commands.add_parser("run", help="run a program, such as kubectl or helm, with access to the cluster")
     run.add_argument("program")
     run.add_argument("args", nargs=argparse.REMAINDER)
-    build = commands.add_parser("images", help="build the images and save them as archives in build/images")
-    build.add_argument("names", nargs="*", metavar="IMAGE", help=f"any of {', '.join(images.NAMES)} (default: all)")
-    build.add_argument("--context-only", action="store_true", help="only copy the build context to build/images/IMAGE")
+    build = commands.add_parser("images", help="build the image and save it as build/images/anvilmq.tar")
+    build.add_argument("--context-only", action="store_true", help="only copy the build context to build/images")
     return parser
 
 

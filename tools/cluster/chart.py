@@ -17,8 +17,8 @@ OPERATOR_SELECTOR: Final = "app.kubernetes.io/name=anvilmq-operator"
 def install(tag: str = images.TAG) -> None:
     """Install or upgrade the release and wait until the operator is ready."""
     values = {
-        "image": {"repository": images.repository("operator"), "tag": tag, "pullPolicy": "Never"},
-        "brokerImage": {"repository": images.repository("broker"), "tag": tag},
+        "image": {"repository": images.REPOSITORY, "tag": tag, "pullPolicy": "Never"},
+        "brokerImage": {"repository": images.REPOSITORY, "tag": tag},
         "brokerDefaults": {"imagePullPolicy": "Never", "storage": {"size": "1Gi"}, "resources": settings.POD_REQUESTS},
     }
     kubectl = create_namespace(NAMESPACE)

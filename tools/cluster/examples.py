@@ -35,7 +35,7 @@ def broker() -> Object:
     """Return the example Broker without the settings that require a production cluster."""
     manifest = load("broker.yaml")[0]
     spec = manifest["spec"]
-    spec |= {"image": images.reference("broker"), "resources": settings.POD_REQUESTS | {"limits": {"memory": "1Gi"}}}
+    spec |= {"image": images.IMAGE, "resources": settings.POD_REQUESTS | {"limits": {"memory": "1Gi"}}}
     spec["storage"] |= {"storageClassName": settings.STORAGE_CLASS, "accessMode": "ReadWriteOnce"}
     del spec["podTemplate"]["priorityClassName"], spec["podTemplate"]["nodeSelector"]
     return manifest
@@ -74,7 +74,7 @@ def worker(code: str = _REPORT_HANDLER, queues: str = "reports") -> list[Object]
     (deployment,) = load("worker-deployment.yaml")
     pod = deployment["spec"]["template"]["spec"]
     (container,) = pod["containers"]
-    container |= {"image": images.reference("worker"), "imagePullPolicy": "Never"}
+    container |= {"image": images.IMAGE, "imagePullPolicy": "Never"}
     container["command"] = [queues if arg == "reports" else arg for arg in container["command"]]
     container["resources"] = settings.POD_REQUESTS
     container["volumeMounts"].append({"name": "code", "mountPath": "/app/shop"})

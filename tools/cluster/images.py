@@ -1,7 +1,6 @@
-"""Build the operator, broker and worker images and load them into the cluster."""
+"""Build the AnvilMQ image and load it into the cluster."""
 
 import shutil
-from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -9,28 +8,31 @@ from tools.cluster import settings
 from tools.cluster.commands import progress
 from tools.cluster.engine import Engine
 
-NAMES: Final = ("operator", "broker", "worker")
 OUTPUT: Final = settings.ROOT / "build" / "images"
+REPOSITORY: Final = "e2e.local/anvilmq"
 TAG: Final = "e2e"
+IMAGE: Final = f"{REPOSITORY}:{TAG}"
+"""The image of the operator, brokers, runners and test workers. Its entry point is the broker."""
 UPGRADE_TAG: Final = "next"
-"""A second tag for the same images, which the upgrade test switches to."""
+UPGRADE_IMAGE: Final = f"{REPOSITORY}:{UPGRADE_TAG}"
+"""A second name for the same image, which the upgrade tests switch to."""
 STOCK: Final = f"e2e.local/stock:{TAG}"
 """An image that contains nothing from AnvilMQ."""
 
 
-def repository(name: str) -> str:
-    return f"e2e.local/anvilmq-{name}"
+def build(engine: Engine, name: str = IMAGE) -> None:
+    """Build the image from the working tree. The container engine caches the base and dependency layers."""
+    progress(f"Building {name}")
+    engine.build("--tag", name, "--file", "images/Dockerfile", ".")
 
 
-def reference(name: str, tag: str = TAG) -> str:
-    return f"{repository(name)}:{tag}"
-
-
-def build(engine: Engine, names: Iterable[str] = NAMES) -> None:
-    """Build images from the working tree. The container engine caches the base and dependency layers."""
-    for name in names:
-        progress(f"Building {reference(name)}")
-        engine.build("--tag", reference(name), "--file", f"images/{name}/Dockerfile", ".")
+def export(engine: Engine, name: str = IMAGE, archive: Path = OUTPUT / "anvilmq.tar") -> Path:
+    """Build the image and save it as an archive."""
+    build(engine, name)
+    archive.parent.mkdir(parents=True, exist_ok=True)
+    archive.unlink(missing_ok=True)
+    engine.save(archive, name)
+    return archive
 
 
 def build_stock(engine: Engine) -> None:
@@ -54,12 +56,11 @@ def copy_context(destination: Path) -> None:
 def load(engine: Engine) -> bool:
     """Load the images into the node. Return False if it already has the current versions."""
     stamp = settings.STATE / "loaded-images"
-    image_ids = engine("image", "inspect", "--format={{.Id}}", STOCK, *map(reference, NAMES))
+    image_ids = engine("image", "inspect", "--format={{.Id}}", STOCK, IMAGE)
     if stamp.exists() and stamp.read_text() == image_ids:
         return False
     progress("Loading the images into the node")
-    for name in NAMES:
-        engine("tag", reference(name), reference(name, UPGRADE_TAG))
-    engine.load_into_node(STOCK, *(reference(name, tag) for name in NAMES for tag in (TAG, UPGRADE_TAG)))
+    engine("tag", IMAGE, UPGRADE_IMAGE)
+    engine.load_into_node(STOCK, IMAGE, UPGRADE_IMAGE)
     stamp.write_text(image_ids)
     return True

@@ -68,6 +68,7 @@ spec:
       - name: operator
         image: {{ include "anvilmq.image" (dict "image" .Values.image "chart" .Chart) | quote }}
         imagePullPolicy: {{ if include "anvilmq.isLocalImage" .Values.image }}Never{{ else }}{{ .Values.image.pullPolicy }}{{ end }}
+        command: [anvilmq-operator]
         args:
         - --manager={{ .Release.Namespace }}/{{ .Release.Name }}
         {{- range .Values.watchNamespaces }}

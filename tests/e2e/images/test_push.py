@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.images import registry
-from tools.cluster import images, settings
+from tools.cluster import settings
 from tools.cluster.commands import CommandError, run
 
+SEPARATE_IMAGES = ("operator", "broker", "worker")
 NATIVE, FOREIGN = ("amd64", "arm64") if platform.machine() == "x86_64" else ("arm64", "amd64")
 
 
@@ -58,7 +59,7 @@ def base(engine, host, environment, tmp_path):
 
 def entrypoints(api, image):
     """Map each architecture in the pushed index to the entry point of its image."""
-    repository, result = f"team/anvilmq-{image}", {}
+    repository, result = f"team/{image}", {}
     for entry in api.get(f"{repository}/manifests/v1").json()["manifests"]:
         if entry["platform"]["os"] == "linux":  # Docker also lists build attestations.
             digest = api.get(f"{repository}/manifests/{entry['digest']}").json()["config"]["digest"]
@@ -70,11 +71,13 @@ def entrypoints(api, image):
 def test_one_command_pushes_every_image_for_the_selected_architectures(engine, api, host, environment, base):
     command = ("images/push.sh", f"{host}/team", "v1", f"--build-arg=BASE={base}", *engine.build_flags())
     output = run(*command, env=environment | {"ARCHITECTURES": NATIVE})
-    assert output.splitlines() == [f"Pushed {host}/team/anvilmq-{name}:v1" for name in images.NAMES]
+    assert output.splitlines() == [f"Pushed {host}/team/anvilmq-{name}:v1" for name in SEPARATE_IMAGES]
     run(*command, env=environment | {"ARCHITECTURES": "amd64 arm64", "IMAGES": "worker"})
-    assert entrypoints(api, "operator") == {NATIVE: ["anvilmq-operator"]}
-    assert entrypoints(api, "broker") == {NATIVE: ["anvilmq-broker"]}
-    assert entrypoints(api, "worker") == {"amd64": ["anvilmq"], "arm64": ["anvilmq"]}
+    run(*command, env=environment | {"ARCHITECTURES": NATIVE, "IMAGES": "anvilmq"})
+    assert entrypoints(api, "anvilmq") == {NATIVE: ["anvilmq-broker"]}
+    assert entrypoints(api, "anvilmq-operator") == {NATIVE: ["anvilmq-operator"]}
+    assert entrypoints(api, "anvilmq-broker") == {NATIVE: ["anvilmq-broker"]}
+    assert entrypoints(api, "anvilmq-worker") == {"amd64": ["anvilmq"], "arm64": ["anvilmq"]}
 
 
 def test_every_locked_dependency_has_an_arm64_wheel(tmp_path):

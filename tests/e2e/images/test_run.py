@@ -1,4 +1,4 @@
-"""The broker image and the example worker work with `docker run` or `podman run`."""
+"""The image and the example worker work with `docker run` or `podman run`."""
 
 import json
 import secrets
@@ -9,7 +9,6 @@ import pytest
 from tools.cluster import images
 from tools.cluster.commands import CommandError
 
-BROKER = images.reference("broker")
 NO_AUTH = ("--env=ANVILMQ_AUTH=none", "--env=ANVILMQ_ALLOW_OPEN=1")
 
 
@@ -27,15 +26,13 @@ def container(engine, *args):
 
 @contextmanager
 def broker(engine, *flags):
-    with container(engine, "--network=none", *NO_AUTH, *flags, BROKER) as name:
+    with container(engine, "--network=none", *NO_AUTH, *flags, images.IMAGE) as name:
         engine("exec", name, "anvilmq", "queue", "list", "--timeout=2m")  # The CLI retries until the broker is ready.
         yield name
 
 
-def run_python(engine, image, program):
-    return engine(
-        "run", "--rm", "--network=none", "--entrypoint=python", images.reference(image), "-c", program
-    ).strip()
+def run_python(engine, program):
+    return engine("run", "--rm", "--network=none", "--entrypoint=python", images.IMAGE, "-c", program).strip()
 
 
 @pytest.fixture
@@ -60,17 +57,17 @@ def test_broker_runs_as_an_arbitrary_user_without_a_volume(engine):
 def test_unwritable_host_directory_is_reported_with_the_user_id(engine, tmp_path):
     tmp_path.chmod(0o555)
     with pytest.raises(CommandError, match="/data is not writable by user 65532"):
-        engine("run", "--rm", "--network=none", f"--volume={tmp_path}:/data", *NO_AUTH, BROKER)
+        engine("run", "--rm", "--network=none", f"--volume={tmp_path}:/data", *NO_AUTH, images.IMAGE)
 
 
-def test_broker_image_has_its_optional_packages(engine):
-    program = "import anvilmq_dashboard, boto3, psycopg, uvicorn; print(psycopg.pq.__impl__)"
-    assert run_python(engine, "broker", program) == "binary"
+def test_image_has_its_optional_packages(engine):
+    program = "import anvilmq_dashboard, boto3, kopf, psycopg, uvicorn; print(psycopg.pq.__impl__)"
+    assert run_python(engine, program) == "binary"
 
 
 def test_example_worker_completes_a_job_with_its_own_dependency(engine):
-    example = images.reference("example")
-    engine.build("--tag", example, "examples/worker", base=images.reference("worker"))
+    example = f"{images.REPOSITORY}-example:{images.TAG}"
+    engine.build("--tag", example, "examples/worker", base=images.IMAGE)
     with broker(engine) as name, container(engine, f"--network=container:{name}", example):
         data = json.dumps({"format": "pdf", "tenants": ["acme", "globex"]})
         command = ("anvilmq", "add", "reports", "nightly-report", "--data", data, "--wait", "--timeout=2m")
@@ -82,4 +79,4 @@ def test_operators_python_decodes_the_deepest_object_that_kubernetes_stores(engi
         "import json; from anvilmq_operator.app import deep_json; deep_json.install();"
         "print(len(json.loads('[' * 10_002 + ']' * 10_002)))"
     )
-    assert run_python(engine, "operator", program) == "1"
+    assert run_python(engine, program) == "1"

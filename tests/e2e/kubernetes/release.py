@@ -4,11 +4,15 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tools.cluster import images
 from tools.cluster.commands import progress, run
 
 COMMIT = "0c682d2"
 TAG = "0.1.0"
+NAMES = ("operator", "broker", "worker")
+
+
+def reference(image):
+    return f"e2e.local/anvilmq-{image}:{COMMIT}"
 
 
 def default_name(image, tag=TAG):
@@ -25,7 +29,7 @@ def extract(directory):
 
 def build_images(engine):
     """Build the images unless the engine still has them. This downloads packages, so it fails in an offline cluster."""
-    missing = [name for name in images.NAMES if not engine("images", "--quiet", images.reference(name, COMMIT))]
+    missing = [name for name in NAMES if not engine("images", "--quiet", reference(name))]
     if not missing:
         return
     progress("Building the images of the last release")
@@ -35,4 +39,4 @@ def build_images(engine):
         run(sys.executable, checkout / "scripts" / "images.py", "--context-only")
         for name in missing:
             dockerfile, context = checkout / "images" / name / "Dockerfile", checkout / "build" / "images" / name
-            engine.build("--tag", images.reference(name, COMMIT), "--file", dockerfile, context)
+            engine.build("--tag", reference(name), "--file", dockerfile, context)

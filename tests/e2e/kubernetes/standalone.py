@@ -59,7 +59,7 @@ def broker(size: str = "1Gi") -> list[Object]:
     container = {
         **_CONTAINER,
         "name": "broker",
-        "image": images.reference("broker"),
+        "image": images.IMAGE,
         "env": [{"name": name, "value": value} for name, value in environment.items()],
         "ports": [{"name": "grpc", "containerPort": 50051}, {"name": "http", "containerPort": 9090}],
         "startupProbe": {**_probe("/startupz"), "periodSeconds": 1, "failureThreshold": 120},
@@ -102,7 +102,7 @@ def worker() -> list[Object]:
     container = {
         **_CONTAINER,
         "name": "worker",
-        "image": images.reference("worker"),
+        "image": images.IMAGE,
         "command": ["anvilmq", "worker", "run", "shop:app", "--grace", "20s", "--http", ":8081"],
         "env": [{"name": "ANVILMQ_URL", "value": "anvilmq:50051"}],
         "ports": [{"name": "health", "containerPort": 8081}],

@@ -83,15 +83,15 @@ def test_upgrade_restarts_the_broker_once(kubectl: Kubectl, request: pytest.Fixt
     request.addfinalizer(chart.install)
     with under_load(kubectl, "upgrade"), watched(kubectl, ".spec.containers[*].image") as seen:
         chart.install(images.UPGRADE_TAG)
-        new_image = images.reference("broker", images.UPGRADE_TAG)
+        new_image = images.UPGRADE_IMAGE
         kubectl.wait(f"--for=jsonpath={{.spec.template.spec.containers[0].image}}={new_image}", STATEFULSET)
         kubectl.wait_for_rollout(STATEFULSET)
         kubectl.wait("--for=condition=Reconciling=False", BROKER)
         kubectl.wait(f"--for=jsonpath={{.status.image}}={new_image}", BROKER)
     after = kubectl.get(STATEFULSET)
     assert after["metadata"]["generation"] == before["metadata"]["generation"] + 1
-    assert sorted(image for _, image in seen) == [images.reference("broker"), new_image]
+    assert sorted(image for _, image in seen) == [images.IMAGE, new_image]
     assert container_status(kubectl.get(POD))["restartCount"] == 0
     assert kubectl.get(BROKER)["status"]["image"] == new_image
     (operator_pod,) = Kubectl(chart.NAMESPACE).list("pods", chart.OPERATOR_SELECTOR)
-    assert operator_pod["spec"]["containers"][0]["image"] == images.reference("operator", images.UPGRADE_TAG)
+    assert operator_pod["spec"]["containers"][0]["image"] == images.UPGRADE_IMAGE

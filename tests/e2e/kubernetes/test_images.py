@@ -86,26 +86,6 @@ def test_claim_expands_while_the_broker_is_running(workloads: Kubectl) -> None:
     assert workloads.get(POD)["metadata"]["uid"] == before
 
 
-@pytest.mark.parametrize(
-    ("image", "absent"),
-    [
-        (images.reference("broker"), ["kopf", "kubernetes", "pip"]),
-        (images.reference("worker"), ["kopf", "kubernetes", "libsql"]),
-        (images.reference("operator"), ["libsql", "kubernetes.aio", "pip"]),
-    ],
-    ids=["broker", "worker", "operator"],
-)
-def test_image_excludes_unused_packages(kubectl: Kubectl, image: str, absent: list[str]) -> None:
-    program = (
-        "import importlib.util\n"
-        "def installed(name):\n"
-        "    try: return importlib.util.find_spec(name) is not None\n"
-        "    except ModuleNotFoundError: return False\n"
-        f"print([name for name in {absent} if installed(name)])"
-    )
-    assert standalone.run_python(kubectl, "inspect", image, program).strip() == "[]"
-
-
 def test_broker_uses_time_zones_from_the_pinned_package(kubectl: Kubectl) -> None:
     program = "import zoneinfo; print(zoneinfo.TZPATH, zoneinfo.ZoneInfo('Europe/Berlin').key)"
-    assert standalone.run_python(kubectl, "zones", images.reference("broker"), program).strip() == "() Europe/Berlin"
+    assert standalone.run_python(kubectl, "zones", images.IMAGE, program).strip() == "() Europe/Berlin"

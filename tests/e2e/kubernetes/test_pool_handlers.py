@@ -73,7 +73,7 @@ def app(shared):
         pool("tasks", handlers=HANDLERS),
         pool(
             "commands",
-            image=images.reference("worker"),
+            image=images.IMAGE,
             command=["anvilmq", "worker", "exec", "--queues=$(ANVILMQ_QUEUES)", "--", "cat"],
             resources=settings.POD_REQUESTS,
         ),

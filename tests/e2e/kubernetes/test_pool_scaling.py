@@ -28,7 +28,7 @@ def test_pool_scales_from_zero_to_its_maximum_and_back_during_a_long_job(kubectl
     mount, volume = {"name": "code", "mountPath": "/app"}, {"name": "code", "configMap": {"name": "code"}}
     pool = pools.pool(
         "reports",
-        image=images.reference("worker"),
+        image=images.IMAGE,
         app="missing:app",
         concurrency=1,
         replicas={"min": 0, "max": 3, "scaleDownSeconds": 3},

@@ -71,7 +71,7 @@ def test_no_job_is_lost_across_migration_failover_upgrade_and_migration_back(kub
         traffic.wait_for_adds(ADDS)
         assert status(kubectl)["epoch"] > before["epoch"]
 
-        image = images.reference("broker", images.UPGRADE_TAG)
+        image = images.UPGRADE_IMAGE
         ready_since = kubectl.condition(BROKER)["lastTransitionTime"]
         assert change(kubectl, image=image)["readyReplicas"] == 3
         wait_until(lambda: len(kubectl.list("pods", PODS)) == 3, "the old pods have exited")

@@ -44,11 +44,11 @@ def checkout(tmp_path_factory):
 @pytest.fixture
 def released_chart(cluster, checkout):
     engine = lifecycle.select_engine()
-    for name in images.NAMES:
-        engine("tag", images.reference(name, release.COMMIT), release.default_name(name))
-        engine("tag", images.reference(name), release.default_name(name, images.UPGRADE_TAG))
+    for name in release.NAMES:
+        engine("tag", release.reference(name), release.default_name(name))
+        engine("tag", images.IMAGE, release.default_name(name, images.UPGRADE_TAG))
     tags = (release.TAG, images.UPGRADE_TAG)
-    engine.load_into_node(*(release.default_name(name, tag) for name in images.NAMES for tag in tags))
+    engine.load_into_node(*(release.default_name(name, tag) for name in release.NAMES for tag in tags))
     try:
         # The operator must still be running to remove finalizers.
         cluster("delete", "flowruns", "--all", "--all-namespaces")

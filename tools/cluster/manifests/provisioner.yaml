@@ -33,7 +33,7 @@ spec:
   securityContext: {runAsUser: 0}
   containers:
   - name: provisioner
-    image: e2e.local/anvilmq-operator:e2e
+    image: e2e.local/anvilmq:e2e
     imagePullPolicy: Never
     command: [python, /code/provisioner.py, e2e-local, /var/e2e-volumes]
     resources:

@@ -34,8 +34,8 @@ def app(argocd, kubectl, tmp_path):
         template = template.replace("annotations:", f"annotations:\n    argocd.argoproj.io/tracking-id: {owner}", 1)
         path.write_text(re.sub(r"(?m)^    (categories|shortNames): .*\n", "", template))
     application.spec["source"]["helm"]["valuesObject"] = {
-        "image": {"repository": images.repository("operator"), "tag": images.TAG, "pullPolicy": "Never"},
-        "brokerImage": {"repository": images.repository("broker"), "tag": images.TAG},
+        "image": {"repository": images.REPOSITORY, "tag": images.TAG, "pullPolicy": "Never"},
+        "brokerImage": {"repository": images.REPOSITORY, "tag": images.TAG},
         "watchNamespaces": [kubectl.namespace],
     }
     yield application

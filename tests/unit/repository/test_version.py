@@ -1,0 +1,41 @@
+"""Every artifact has the version in pyproject.toml, and the images share one build stage."""
+
+import json
+import re
+import tomllib
+
+import pytest
+import yaml
+
+from tests.unit.repository.tree import ROOT
+
+VERSION = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+
+
+def test_version_is_valid_for_pip_npm_and_helm():
+    assert re.fullmatch(r"\d+\.\d+\.\d+", VERSION)
+
+
+def test_chart_has_the_version():
+    chart = yaml.safe_load((ROOT / "charts/anvilmq/Chart.yaml").read_text())
+    assert (chart["version"], chart["appVersion"]) == (VERSION, VERSION)
+
+
+@pytest.mark.parametrize("name", ["package.json", "package-lock.json"])
+def test_node_client_has_the_version(name):
+    assert json.loads((ROOT / "clients/node" / name).read_text())["version"] == VERSION
+
+
+@pytest.mark.parametrize("directory", [".", "broker", "operator", "worker"])
+def test_image_is_labelled_with_the_version(directory):
+    assert f'org.opencontainers.image.version="{VERSION}"' in (ROOT / "images" / directory / "Dockerfile").read_text()
+
+
+def test_changelog_has_a_section_for_the_version():
+    assert re.search(rf"^## {re.escape(VERSION)}( |$)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+
+
+@pytest.mark.parametrize("directory", ["broker", "operator"])
+def test_separate_image_shares_the_build_stage(directory):
+    stages = [(ROOT / "images" / name / "Dockerfile").read_text().split("\nFROM ")[1] for name in (".", directory)]
+    assert stages[0] == stages[1]
