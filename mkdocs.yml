@@ -35,55 +35,46 @@ nav:
       - tutorial/graphs.md
       - tutorial/flows.md
       - tutorial/durable-handlers.md
+  - Migration:
+      - howto/migrate-cronjobs.md
+      - howto/migrate-from-celery.md
+      - howto/migrate-from-bullmq.md
+      - howto/migrate-from-groupmq.md
   - Jobs and queues:
       - howto/schedule-jobs.md
       - howto/retries.md
-      - howto/durable-handlers.md
       - howto/dead-letters.md
       - howto/groups.md
       - howto/queues.md
-      - howto/idempotency.md
       - howto/deduplication.md
+      - howto/durable-handlers.md
       - howto/manage-jobs.md
       - howto/events.md
   - Python:
-      - howto/migrate-from-celery.md
       - howto/job-options.md
       - howto/run-workers.md
-      - howto/bulk-adds.md
-      - howto/outbox.md
       - howto/payloads.md
       - howto/test-your-handlers.md
-      - howto/middleware.md
       - howto/isolate-jobs.md
-      - howto/shutdown.md
+      - howto/middleware.md
       - howto/django.md
-      - howto/flask.md
-      - howto/fastapi.md
       - howto/web-servers.md
+      - howto/outbox.md
       - howto/tracing.md
-      - howto/sentry.md
-  - Node.js:
-      - howto/node.md
-      - howto/migrate-from-bullmq.md
-      - howto/copy-from-bullmq.md
-      - howto/migrate-from-groupmq.md
   - Other languages:
+      - howto/node.md
       - howto/other-languages.md
+      - howto/handlers.md
   - Kubernetes:
       - howto/install-on-kubernetes.md
       - howto/images.md
       - howto/kubectl-plugin.md
-      - howto/postgres-on-kubernetes.md
       - howto/worker-pools.md
-      - howto/handlers.md
-      - howto/scale-workers.md
-      - howto/argocd.md
-      - howto/flux.md
-      - howto/kustomize-and-helm.md
+      - howto/postgres-on-kubernetes.md
       - howto/back-up-a-cluster.md
+      - howto/argocd.md
+      - howto/kustomize-and-helm.md
       - howto/restricted-clusters.md
-      - howto/migrate-cronjobs.md
   - Broker and storage:
       - howto/run-the-broker.md
       - howto/secure-the-broker.md
@@ -91,14 +82,12 @@ nav:
       - howto/high-availability.md
       - howto/migrate-between-stores.md
       - howto/back-up-and-restore.md
-      - howto/back-up-postgres.md
       - howto/disk-space.md
   - Monitoring and diagnosis:
-      - howto/dashboard.md
-      - howto/investigate-failures.md
-      - howto/monitoring.md
       - howto/troubleshooting.md
-      - howto/doctor.md
+      - howto/investigate-failures.md
+      - howto/dashboard.md
+      - howto/monitoring.md
   - Concepts:
       - explanation/guarantees.md
       - explanation/flows.md

@@ -40,7 +40,7 @@ def replicas(broker):
 def test_example_names_the_brokers_service_and_matches_the_guide():
     assert (URL.hostname, URL.port) == (f"{names.HEADLESS}.shop.svc", names.HTTP_PORT)
     assert all(isinstance(value, str) for value in METADATA.values())
-    guide = (ROOT / "docs/howto/scale-workers.md").read_text()
+    guide = (ROOT / "docs/howto/worker-pools.md").read_text()
     assert yaml.safe_load(re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL)[-1]) == EXAMPLE
 
 
