@@ -98,10 +98,12 @@ nav:
       - reference/sdk.md
       - reference/cli.md
       - reference/resources.md
+      - reference/conditions.md
       - reference/settings.md
       - reference/operator.md
       - reference/metrics.md
       - reference/errors.md
+      - reference/limits.md
       - reference/semantics.md
       - reference/glossary.md
   - Contributing:

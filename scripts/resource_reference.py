@@ -23,7 +23,7 @@ All resources are namespaced and use the API version `anvilmq.io/v1alpha1`. Run 
 `kubectl explain` to see this reference for the version installed in your cluster.
 
 Required fields are **bold**. In a field path, `[]` denotes a list item and `{}` denotes a map value. See
-[The operator](../explanation/operator.md) for the meaning of each condition reason.
+[Conditions](conditions.md) for the meaning of each condition reason.
 """
 
 

@@ -13,7 +13,7 @@ from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import verdicts
 from anvilmq_operator.reasons import STALLED, TABLE, Condition, Reason, Status
 
-PAGE = Path(__file__).parents[3] / "docs" / "explanation" / "operator.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference" / "conditions.md"
 NOW = 1_800_000_000_000
 
 
@@ -72,7 +72,7 @@ def test_every_reason_is_allowed_for_some_condition() -> None:
 
 
 def test_every_reason_is_documented_once() -> None:
-    rows = re.findall(r"^\| `(\w+)` \|", PAGE.read_text().partition("## Condition reasons")[2], re.MULTILINE)
+    rows = re.findall(r"^\| `(\w+)` \|", PAGE.read_text(), re.MULTILINE)
     assert set(rows) == {str(reason) for reason in Reason}
     assert len(rows) == len(set(rows))
 
