@@ -103,11 +103,15 @@ def _check_references(
 
 def _check_placeholder(name: str, placeholders: Collection[str] | None) -> None:
     if placeholders is not None:
-        substitution.check(f"$({name})", placeholders)
+        try:
+            substitution.check(f"$({name})", placeholders)
+        except SubstitutionError as error:
+            raise SubstitutionError(f"{error}. A step can also use {references.FORMS}") from None
     elif name in substitution.RUN_NAMES or name.startswith("params."):
         raise SubstitutionError(f"{f'$({name[:200]})'!r} is available only in a template; store the flow as one")
     else:
-        raise SubstitutionError(f"unknown placeholder {f'$({name[:200]})'!r}; use '$$(' for a literal '$('")
+        remedy = f"use {references.FORMS}, or '$$(' for a literal '$('"
+        raise SubstitutionError(f"unknown placeholder {f'$({name[:200]})'!r}; {remedy}")
 
 
 def _check_dependencies(node: NewNode, names: Collection[str], used: list[references.Reference]) -> list[str]:

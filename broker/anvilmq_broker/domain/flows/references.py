@@ -19,6 +19,8 @@ from anvilmq_broker.domain.messages.adding import NewJob
 
 MAX_FIELDS: Final = 10
 """Maximum number of fields in the path of a reference."""
+FORMS: Final = "'$(steps.NAME.result)', '$(steps.NAME.result.FIELD)', '$(item)' or '$(item.FIELD)'"
+"""The valid forms of a reference, for error messages."""
 JSON_TYPES: Final = ("", "application/json")
 _REFERENCE: Final = re.compile(r"(?:steps\.(?P<step>[^.]+)\.result|item)(?P<path>(?:\.[^.\x00-\x1f]+)*)")
 _INDEX: Final = re.compile(r"0|[1-9][0-9]{0,8}")
@@ -42,10 +44,7 @@ def parse(name: str) -> Reference | None:
     if name.partition(".")[0] not in ("steps", "item"):
         return None
     if (match := _REFERENCE.fullmatch(name)) is None:
-        raise SubstitutionError(
-            f"{_quote(name)} is not a valid reference; "
-            "use '$(steps.NAME.result)', '$(steps.NAME.result.FIELD)', '$(item)' or '$(item.FIELD)'"
-        )
+        raise SubstitutionError(f"{_quote(name)} is not a valid reference; use {FORMS}")
     path = tuple(match["path"].split(".")[1:])
     if len(path) > MAX_FIELDS:
         raise SubstitutionError(f"{_quote(name)} has {len(path)} fields, but the limit is {MAX_FIELDS}")

@@ -114,10 +114,10 @@ def lint(cli: Cli, files: Files) -> int:
     Checks the steps or nodes, parameters and placeholders, and exits with code 1 if any are invalid. A broker may be
     configured with different size limits.
     """
-    from anvilmq.cli.input import template_rules
+    from anvilmq.cli.input import documents, template_rules
     from anvilmq.manifests.specs import ManifestError
 
-    entries = _entries(cli, files)
+    entries = documents.skip_other_resources(_entries(cli, files), "FlowTemplate", cli.terminal)
     problems: dict[str, list[str]] = {}
     warnings: dict[str, list[str]] = {}
     for entry in entries:

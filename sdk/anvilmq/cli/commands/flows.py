@@ -158,7 +158,8 @@ async def run(
         request = RunFlowTemplateRequest(
             template=template, parameters_json=parameters_json, run_key=key, headers=headers, dry_run=dry_run
         )
-        response = await admin.run_flow_template(request)
+        with template_values.errors_named_by_flag(param, params):
+            response = await admin.run_flow_template(request)
         if dry_run:
             template_values.print_tree(cli, response.rendered)
             return exits.SUCCESS
@@ -225,6 +226,11 @@ async def retry(
             return
         response = await admin.retry_flow(RetryFlowRequest(flow_id=flow_id, reset_attempts=reset_attempts))
     _print_outcome(cli, response, f"{response.retried_count} retried", flow_id)
+    if not response.retried_count:
+        cli.terminal.note(
+            "nothing in the flow has failed or been cancelled, unless it is an optional step or an item of a loop that "
+            "is still running; use --from STEP to run a finished step again, or `anvilmq job retry` for one job"
+        )
 
 
 async def cancel(

@@ -11,12 +11,13 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 
 from anvilmq.cli.exits import UsageError
-from anvilmq.cli.input import files, yaml_loader
+from anvilmq.cli.input import files, validation, yaml_loader
 from anvilmq.cli.output.terminal import Terminal
 from anvilmq.manifests import field_paths
 from anvilmq.manifests.specs import ManifestError
 
 T = TypeVar("T")
+_KINDS: Final = ("Broker", "FlowRun", "FlowTemplate", "JobScheduler", "Queue", "WorkerPool")
 _OBJECT_START: Final = re.compile(r"\s*(?=\{)")
 
 
@@ -72,6 +73,23 @@ def reject_duplicates(entries: list[Entry[T]], kind: str, name_of: Callable[[T],
                 checked[index] = Entry(entry.where, error, entry.document)
             seen.add(name)
     return checked
+
+
+def skip_other_resources(entries: list[Entry[T]], kind: str, terminal: Terminal) -> list[Entry[T]]:
+    """Drop the AnvilMQ resources that are not of a kind, with a note for each, unless nothing else would remain."""
+    others = {index: other for index, entry in enumerate(entries) if (other := _kind(entry.document)) not in ("", kind)}
+    if len(others) == len(entries):
+        return entries
+    for index, other in others.items():
+        terminal.note(f"{entries[index].where}: the {other} was not checked; use `kubectl apply --dry-run=server`")
+    return [entry for index, entry in enumerate(entries) if index not in others]
+
+
+def _kind(document: Any) -> str:
+    match document:
+        case {"apiVersion": validation.API_VERSION, "kind": str(kind)} if kind in _KINDS:
+            return kind
+    return ""
 
 
 def _name(document: Any) -> str:

@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 from msgspec import inspect
 
 from anvilmq._codec import option_values
-from anvilmq.manifests.specs import JobTemplate, ManifestError
+from anvilmq.manifests.specs import JobTemplate, ManifestError, When
 from anvilmq_proto.v1.types_pb2 import JobSpec
 
 API_VERSION: Final = "anvilmq.io/v1alpha1"
@@ -107,6 +107,11 @@ def _normalize(value: Any, schema: inspect.Type, path: str) -> Any:
                 for key, item in value.items()
                 if item is not None or isinstance(types[key], inspect.AnyType)
             }
+        case inspect.StructType(cls=cls), _ if cls is When:
+            raise _error_at(path, "must be a mapping, such as {value: $(steps.check.result), in: [true]}")
+        case inspect.StructType(fields=fields), _:
+            names = ", ".join(field.encode_name for field in fields)
+            raise _error_at(path, f"must be a mapping with the fields {names}")
     return value
 
 

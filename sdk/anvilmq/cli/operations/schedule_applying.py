@@ -43,7 +43,7 @@ async def apply(cli: Cli, files: list[str], *, dry_run: bool) -> int:
 
 async def lint(cli: Cli, files: list[str], *, server: bool) -> int:
     """Report errors and warnings for each schedule and return the exit code."""
-    entries = _entries(cli, files)
+    entries = documents.skip_other_resources(_entries(cli, files), "JobScheduler", cli.terminal)
     problems = {entry.where: str(entry.value) for entry in entries if isinstance(entry.value, ManifestError)}
     warnings: dict[str, list[str]] = {}
     if server:

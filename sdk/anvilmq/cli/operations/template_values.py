@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import json
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from anvilmq.cli.exits import UsageError
 from anvilmq.cli.input import values
 from anvilmq.cli.output import flow_views
+from anvilmq.errors import CallError
 from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from anvilmq.admin import Admin
     from anvilmq.cli.context import Cli
@@ -43,6 +45,19 @@ def as_text(cli: Cli, declared: Iterable[pb.FlowParameter], pairs: list[str] | N
     for name, text in values.pairs("--param", pairs).items():
         parameters[name] = _value(name, text, types.get(name, pb.PARAMETER_TYPE_STRING))
     return json.dumps(parameters, ensure_ascii=False)
+
+
+@contextmanager
+def errors_named_by_flag(pairs: list[str] | None, params_json: str | None) -> Iterator[None]:
+    """Report the broker's errors about parameters under the flag that supplied them, instead of the request field."""
+    try:
+        yield
+    except CallError as error:
+        if (problem := error.fields.get("parameters_json")) is not None:
+            in_pairs = error.metadata.get("parameter") in values.pairs("--param", pairs)
+            flag = "--param" if in_pairs or params_json is None else "--params"
+            error.fields = {flag: problem.removeprefix("parameters_json: ")}
+        raise
 
 
 def print_tree(cli: Cli, root: FlowNode) -> None:

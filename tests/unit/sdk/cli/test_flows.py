@@ -139,6 +139,24 @@ def test_run_parses_parameters_by_their_declared_types(shell, broker):
     assert shell.run("flow run import -p n=many") == (2, "", "error: --param: n must be a JSON integer, got 'many'\n")
 
 
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ([], "--param: day is required"),
+        (["-p", "dya=x"], "--param: dya is not a parameter"),
+        (["--params", '{"day": 1}'], "--params: day must be a string"),
+        (["--params", '{"day": 1}', "-p", "n=1"], "--params: day must be a string"),
+        (["--params", '{"day": "x"}', "-p", "m=1"], "--param: m is not a parameter"),
+    ],
+)
+def test_rejected_parameter_is_reported_under_its_flag(shell, arguments, message):
+    shell.run("flow template apply -", stdin=TEMPLATE)
+    result = shell.run("flow run import", *arguments)
+    assert result.code == 2
+    assert result.err.startswith(f"error: {message}")
+    assert result.err.endswith("(PARAMETER_INVALID)\n")
+
+
 def test_params_object_is_validated_and_sent_verbatim(shell, broker):
     shell.run("flow", "run", "import", "--params", '{"n": 12345678901234567890}')
     assert broker.requests("RunFlowTemplate")[0].parameters_json == '{"n": 12345678901234567890}'

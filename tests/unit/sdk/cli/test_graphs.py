@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -125,6 +126,14 @@ def test_a_template_can_be_linted_rendered_and_applied_from_its_own_output(shell
         ("in: [true]", "notIn: [[]]", "steps[3].when.notIn: in step 'approve'"),
         ("name: alert\n", "name: a.b\n", "steps[4].name: in step 'a.b'"),
         ("name: alert}", "name: alert, headers: {A: c}}", "steps[4].job.headers"),
+        ("$(item)", "$(itme)", "'$(steps.NAME.result.FIELD)', '$(item)' or '$(item.FIELD)'"),
+        ("$(params.region)", "$(params.regoin)", "use one of params.region, run.date"),
+        (
+            "{value: $(steps.convert.result.0), in: [true]}",
+            "$(steps.convert.result.0) == true",
+            "steps[3].when: must be a mapping, such as {value: $(steps.check.result), in: [true]}",
+        ),
+        ("{timeoutSeconds: 60}", "true", "steps[3].signal: must be a mapping with the fields timeoutSeconds"),
         ("runIf: Failed", "runIf: Always", "steps[4].runIf: must be one of"),
         ("params:", "nodes: [{name: a, job: {queue: q, name: n}}]\nparams:", "steps: cannot be combined with nodes"),
     ],
@@ -134,6 +143,33 @@ def test_errors_name_the_field_as_the_file_spells_it(shell, command, old, new, m
     result = shell.run(f"flow template {command} -", stdin=SPEC.replace(old, new))
     assert result.code != 0
     assert message in result.err
+
+
+def test_unknown_reference_outside_a_template_lists_the_valid_forms(shell):
+    result = shell.run("flow add -", stdin="steps: [{name: a, forEach: [1], job: {queue: q, name: n, data: $(itme)}}]")
+    assert "unknown placeholder '$(itme)'" in result.err
+    assert "'$(item)'" in result.err
+
+
+def test_retry_says_why_it_retried_nothing(shell, broker):
+    steps = """
+    steps:
+    - {name: extra, optional: true, job: {queue: a, name: n, maxAttempts: 1}}
+    - {name: main, job: {queue: b, name: n}}
+    """
+    flow_id = shell.run("flow add -", stdin=steps).out.strip()
+    broker.fail(broker.claim("a"), "broken")
+    result = shell.run("flow retry", flow_id)
+    assert (result.code, result.out) == (0, "0 retried\n")
+    assert "optional" in result.err
+    assert "--from STEP" in result.err
+    assert shell.run("flow retry --from extra", flow_id) == (0, "retried from extra\n", "")
+
+
+def test_lint_skips_the_other_resources_of_the_example(shell):
+    result = shell.run("flow template lint", str(Path(__file__).parents[4] / "examples/kubernetes/graph.yaml"))
+    assert result.code == 0
+    assert "the JobScheduler was not checked" in result.err
 
 
 def test_flow_add_takes_steps_and_an_idempotency_key(shell):

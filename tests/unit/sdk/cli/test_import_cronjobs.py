@@ -47,6 +47,16 @@ def exit_rule(action, operator, *values, **fields):
     return {"action": action, "onExitCodes": {"operator": operator, "values": values, **fields}}
 
 
+def test_output_can_be_linted_but_not_applied_without_its_pool(shell):
+    output = run(shell, cronjob()).out
+    linted = shell.run("schedule lint -", stdin=output)
+    assert (linted.code, linted.lines) == (0, ["stdin (3): report: ok"])
+    assert "the WorkerPool was not checked" in linted.err
+    assert shell.run("schedule lint -", stdin=output.replace("0 2 * * *", "0 25 * * *")).code == 1
+    assert shell.run("schedule lint -", stdin=output.replace("kind: Queue", "kind: Qeueu")).code == 1
+    assert shell.run("schedule apply -", stdin=output).code == 2
+
+
 def test_kubectl_output_is_converted_without_warnings_or_a_broker(shell):
     result = shell.run("import cronjobs", stdin=SAMPLE)
     assert (result.code, result.err, shell.connections) == (0, "imported 2 of 2 CronJobs\n", [])

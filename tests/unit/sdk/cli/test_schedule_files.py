@@ -203,7 +203,7 @@ INVALID: list[tuple[str, str]] = [
         MANIFEST.replace("spec:", "other:"),
         "other: unknown field; valid fields are apiVersion, kind, metadata, spec, status",
     ),
-    (MANIFEST.partition("spec:")[0], "spec: Expected `object`"),
+    (MANIFEST.partition("spec:")[0], "spec: must be a mapping with the fields"),
     (MANIFEST + "timeZone: Etc/UTC", "timeZone: unknown field; valid fields are apiVersion"),
     (
         "name: a\nspec: {schedule: {cron: '@daily'}}\ntimeZone: Etc/UTC",
