@@ -4,8 +4,8 @@
 # Image of the operator and of WorkerPool runners. The AnvilMQ image contains every program, so you can give image and
 # brokerImage the same values.
 image:
-  # Image repository, including the registry. The default name is not published and is never pulled, so it works only
-  # for an image that you have loaded onto the nodes.
+  # Image repository, including the registry.
+  # The default name is not published and is never pulled, so it works only for an image that you load onto the nodes.
   repository: anvilmq/operator
   # Image tag. Defaults to the chart's appVersion.
   tag: ""
@@ -19,8 +19,8 @@ imagePullSecrets: []
 
 # Default image for Brokers that do not set spec.image. Changing it upgrades those Brokers.
 brokerImage:
-  # Image repository, including the registry. The default name is not published and is never pulled, so it works only
-  # for an image that you have loaded onto the nodes.
+  # Image repository, including the registry.
+  # The default name is not published and is never pulled, so it works only for an image that you load onto the nodes.
   repository: anvilmq/broker
   # Image tag. Defaults to the chart's appVersion.
   tag: ""

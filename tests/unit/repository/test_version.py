@@ -39,3 +39,11 @@ def test_changelog_has_a_section_for_the_version():
 def test_separate_image_shares_the_build_stage(directory):
     stages = [(ROOT / "images" / name / "Dockerfile").read_text().split("\nFROM ")[1] for name in (".", directory)]
     assert stages[0] == stages[1]
+
+
+def test_workflow_tests_every_supported_python():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    supported = re.findall(r"Python :: (3\.\d+)", "\n".join(project["classifiers"]))
+    workflow = yaml.safe_load((ROOT / ".github/workflows/test.yml").read_text())
+    assert workflow["jobs"]["linux"]["strategy"]["matrix"]["python"] == supported
+    assert project["requires-python"] == f">={supported[0]}"

@@ -1,0 +1,42 @@
+name: Test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  linux:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14"]
+    steps:
+    - uses: actions/checkout@v5
+      with:
+        fetch-depth: 0  # The compatibility tests run earlier releases.
+    - uses: actions/setup-python@v6
+      with:
+        python-version: ${{ matrix.python }}
+    - run: make test PYTHON=python
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    steps:
+    - uses: actions/checkout@v5
+      with:
+        fetch-depth: 0
+    - uses: actions/setup-python@v6
+      with:
+        python-version: "3.13"
+    - name: Run the README, the tutorials and the guides
+      run: make setup PYTHON=python && .venv/bin/pytest tests/e2e/docs
+    - if: ${{ !cancelled() }}
+      run: make unit PYTHON=python

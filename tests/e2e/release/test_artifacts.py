@@ -1,0 +1,69 @@
+"""The artifacts are complete, share one version and refer to the same image."""
+
+import hashlib
+import json
+import subprocess
+import tarfile
+
+import pytest
+import yaml
+
+from tools import release
+from tools.cluster import lifecycle, settings
+from tools.cluster.commands import run
+
+
+@pytest.fixture(scope="module")
+def image():
+    """Provide the name and labels of the image in the archive."""
+    with tarfile.open(release.IMAGE) as archive:
+        (entry,) = json.load(archive.extractfile("manifest.json"))
+        (name,) = entry["RepoTags"]
+        return name, json.load(archive.extractfile(entry["Config"]))["config"]["Labels"]
+
+
+def test_checksums_cover_every_artifact():
+    recorded = {name: digest for digest, name in map(str.split, release.CHECKSUMS.read_text().splitlines())}
+    paths = (release.WHEEL, release.NODE_CLIENT, release.CHART, release.IMAGE, release.MANIFEST, release.EXAMPLE)
+    assert recorded == {path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in paths}
+
+
+def test_image_has_the_version_in_its_tag_label_and_programs(image):
+    name, labels = image
+    assert name.endswith(f"/anvilmq:{release.VERSION}")
+    assert labels["org.opencontainers.image.version"] == release.VERSION
+    engine = lifecycle.select_engine()
+    engine("load", "--input", release.IMAGE)
+    script = "anvilmq-broker --help >&2 && anvilmq-operator --help >&2 && anvilmq --version"
+    output = engine("run", "--rm", "--network=none", "--entrypoint=sh", name, "-c", script)
+    assert output.strip() == f"anvilmq {release.VERSION}"
+
+
+def test_chart_has_the_version_and_passes_lint():
+    metadata = yaml.safe_load(run("helm", "show", "chart", release.CHART))
+    assert (metadata["version"], metadata["appVersion"]) == (release.VERSION, release.VERSION)
+    assert "0 chart(s) failed" in run("helm", "lint", "--strict", "--kube-version=1.34.0", release.CHART)
+
+
+def test_manifest_has_the_namespace_every_crd_and_an_operator_that_uses_the_image(image):
+    name, _ = image
+    objects = [item for item in yaml.safe_load_all(release.MANIFEST.read_text()) if item]
+    assert objects[0]["kind"] == "Namespace"
+    crds = [item for item in objects if item["kind"] == "CustomResourceDefinition"]
+    assert len(crds) == len(list((settings.ROOT / "crds").glob("*.yaml")))
+    (deployment,) = [item for item in objects if item["kind"] == "Deployment"]
+    assert "Helm" not in deployment["metadata"]["labels"].values()
+    (container,) = deployment["spec"]["template"]["spec"]["containers"]
+    assert container["image"] == name
+    assert {f"--broker-image={name}", f"--runner-image={name}"} <= set(container["args"])
+    assert f'image: "{name}"' in release.EXAMPLE.read_text()
+
+
+def test_node_client_installs_and_loads(tmp_path):
+    run("npm", "install", "--prefix", tmp_path, "--no-audit", "--no-fund", release.NODE_CLIENT)
+    package = json.loads((tmp_path / "node_modules/@anvilmq/client/package.json").read_text())
+    assert package["version"] == release.VERSION
+    program = (
+        "for (const path of ['', '/bullmq', '/groupmq']) console.log(typeof require('@anvilmq/client' + path).Worker)"
+    )
+    assert subprocess.check_output(["node", "-e", program], cwd=tmp_path, text=True).split() == ["function"] * 3

@@ -1,0 +1,57 @@
+"""pip installs AnvilMQ from a file and from Git, and the README's example runs on the oldest and newest Python."""
+
+import os
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from tests.e2e.docs import snippets
+from tests.e2e.docs.snippets import Command, Shell
+from tests.support.broker_process import free_ports
+from tools import release
+from tools.cluster import packages, settings
+from tools.cluster.commands import run
+
+PYTHONS = re.findall(r"Python :: (3\.\d+)", "\n".join(release.PROJECT["classifiers"]))
+SOURCES = {
+    "file": f"{release.WHEEL}[broker,dashboard]",
+    "git": f"anvilmq[broker,dashboard] @ git+{settings.ROOT.as_uri()}@{run('git', 'rev-parse', 'HEAD').strip()}",
+}
+
+
+def find_python(version):
+    """Return an interpreter from the PATH, or else install one from conda-forge."""
+    path = shutil.which(f"python{version}")
+    if path and subprocess.run([path, "-c", "import ensurepip"], capture_output=True, check=False).returncode == 0:
+        return path
+    prefix = settings.CACHE / f"python{version}"
+    packages.install_from_conda(prefix, f"python={version}")
+    return prefix / "bin/python"
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("source", SOURCES)
+@pytest.mark.parametrize("python", [PYTHONS[0], PYTHONS[-1]])
+def test_readme_example_runs(python, source, tmp_path):
+    programs = tmp_path / "venv/bin"
+    run(find_python(python), "-m", "venv", programs.parent)
+    run(programs / "pip", "install", "--no-compile", SOURCES[source])
+
+    grpc, http = (f"127.0.0.1:{port}" for port in free_ports(2))
+    environment = {"PATH": f"{programs}{os.pathsep}{os.defpath}", "PYTHONPATH": "", "ANVILMQ_URL": grpc}
+    with Shell(tmp_path, environment) as shell:
+        shell.type(Command("python --version && anvilmq --version", f"Python {python}.…\nanvilmq {release.VERSION}"))
+        shell.type(Command("python -c 'import anvilmq, anvilmq_dashboard; print(anvilmq.__file__)'", f"{tmp_path}/…"))
+        shell.leave_running(f"anvilmq-broker --auth=none --data-dir=data --grpc-address={grpc} --http-address={http}")
+        shell.type(Command("anvilmq queue list --timeout=50s", "…"))  # The CLI retries until the broker is ready.
+        for snippet in snippets.read("README.md"):
+            if snippet.language == "python" and snippet.title:
+                shell.write(snippet)
+            elif snippet.language == "console" and snippet.title:
+                shell.leave_running(snippets.commands(snippet)[0].line)
+            elif snippet.language == "console":
+                for command in snippets.commands(snippet):
+                    shell.type(command)
+        shell.type(Command("anvilmq job list --state=completed --output=json", "…JOB_STATE_COMPLETED…"))
