@@ -59,9 +59,13 @@ def reference() -> str:
     shared = {option.name for option in shared_options()} | {"help"}
     parts = [HEAD, "## Exit codes\n", exit_codes(), "\n## Shared options\n"]
     parts.append(table([parameter for parameter in app.params if parameter.name in shared]))
-    for words, command in commands(app):
+    by_name = dict(commands(app))
+    # This command has no options other than the filters.
+    filters = [parameter for parameter in by_name["job errors"].params if parameter.name not in shared]
+    parts += ["\n## Job filters\n", "A job must match every filter that you set.\n", table(filters)]
+    for words, command in by_name.items():
         parts.append(f"\n## anvilmq {words}\n")
-        parts.append(section(words, command, shared))
+        parts.append(section(words, command, shared, {parameter.name for parameter in filters}))
     return "\n".join(parts).rstrip() + "\n"
 
 
@@ -81,12 +85,15 @@ def commands(group: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, Any]
             yield " ".join(words), command
 
 
-def section(words: str, command: Any, shared: set[str]) -> str:
+def section(words: str, command: Any, shared: set[str], filters: set[str]) -> str:
     """Render a command's usage, description and options."""
     own = [parameter for parameter in command.params if parameter.name not in shared]
     arguments = " ".join(argument(parameter) for parameter in own if is_argument(parameter))
     usage = " ".join(part for part in ("anvilmq", words, arguments, "[OPTIONS]") if part)
     parts = [f"```\n{usage}\n```\n", text(command.help)]
+    if filters <= {parameter.name for parameter in own}:
+        own = [parameter for parameter in own if parameter.name not in filters]
+        parts += ["", "The command accepts the [job filters](#job-filters)."]
     if own:
         parts += ["", table(own)]
     return "\n".join(parts)
@@ -119,14 +126,16 @@ def parameter_names(parameter: Any) -> str:
 
 def cell(parameter: Any) -> str:
     """Render a parameter's description and default."""
-    shown = f" Defaults to {parameter.default}." if isinstance(parameter.default, int) and not parameter.is_flag else ""
+    has_default = isinstance(parameter.default, int | str) and parameter.default != "" and not parameter.is_flag
+    shown = f" Defaults to {parameter.default}." if has_default else ""
     required = " Required." if parameter.required and not is_argument(parameter) else ""
     return escaped(f"{parameter.help}{shown}{required}").replace("|", "\\|")
 
 
 def argument(parameter: Any) -> str:
     """Render an argument for the usage line."""
-    return str(parameter.metavar) if parameter.required else f"[{parameter.metavar}…]"
+    name = parameter.metavar.strip("[]") + ("…" if parameter.nargs == -1 and "..." not in parameter.metavar else "")
+    return str(name) if parameter.required else f"[{name}]"
 
 
 def is_argument(parameter: Any) -> bool:

@@ -37,14 +37,15 @@ class Field(NamedTuple):
 
 def page() -> str:
     """Render the page as Markdown."""
-    return "\n".join([HEAD, *(_section(yaml.safe_load(_source(kind))) for kind in KINDS)])
+    listed: dict[str, str] = {}
+    return "\n".join([HEAD, *(_section(yaml.safe_load(_source(kind)), listed) for kind in KINDS)])
 
 
 def _source(kind: str) -> str:
     return (ROOT / "crds" / f"{kind}.yaml").read_text(encoding="utf-8")
 
 
-def _section(definition: dict[str, Any]) -> str:
+def _section(definition: dict[str, Any], listed: dict[str, str]) -> str:
     (version,) = definition["spec"]["versions"]
     schema = version["schema"]["openAPIV3Schema"]
     columns = ", ".join(each["name"].upper() for each in version["additionalPrinterColumns"])
@@ -56,7 +57,7 @@ def _section(definition: dict[str, Any]) -> str:
     rules = [f"- `{path or 'metadata.name'}`: {message}" for path, message in sorted(_rules(schema))]
     if rules:
         parts.append("The API server also enforces validation rules, which report these errors:\n\n" + "\n".join(rules))
-    rows = [_row(each) for each in _fields(schema) if each.path.partition(".")[0] in ("spec", "status")]
+    rows = _rows(definition["spec"]["names"]["kind"], schema, listed)
     parts.append("\n".join(["| Field | Type | Description |", "|---|---|---|", *rows]))
     return "\n\n".join(parts) + "\n"
 
@@ -81,9 +82,24 @@ def _rules(schema: dict[str, Any]) -> Iterator[tuple[str, str]]:
             yield (path + rule.get("fieldPath", "")).removeprefix("."), rule["message"]
 
 
-def _row(field: Field) -> str:
+def _rows(kind: str, schema: dict[str, Any], listed: dict[str, str]) -> Iterator[str]:
+    """Yield the table rows. `listed` maps each set of nested fields to its first place, so that it appears only once."""
+    omitted: tuple[str, ...] = ()
+    for field in _fields(schema):
+        if field.path.partition(".")[0] not in ("spec", "status") or field.path.startswith(omitted):
+            continue
+        nested, place = list(_fields(field.schema)), f"`{field.path}` of a [{kind}](#{kind.lower()})"
+        first_place = listed.setdefault(repr(nested), place) if len(nested) > 2 else place
+        if first_place == place:
+            yield _row(field)
+        else:
+            omitted = (f"{field.path}.", f"{field.path}[]", f"{field.path}{{}}")
+            yield _row(field, f"It has the same fields as {first_place}.")
+
+
+def _row(field: Field, note: str = "") -> str:
     name = f"**`{field.path}`**" if field.required else f"`{field.path}`"
-    text = f"{field.schema['description']} {_bounds(field.schema)}".strip()
+    text = " ".join(filter(None, (field.schema["description"], note, _bounds(field.schema))))
     cells = [each.replace("|", "\\|") for each in (name, _type(field.schema), text)]
     return f"| {' | '.join(cells)} |"
 
@@ -104,7 +120,7 @@ def _type(schema: dict[str, Any]) -> str:
 
 def _bounds(schema: dict[str, Any]) -> str:
     sentences = []
-    if "default" in schema and schema["default"] != {}:
+    if "default" in schema and schema["type"] != "object":
         sentences.append(
             f"Defaults to {str(schema['default']).lower() if schema['type'] == 'boolean' else schema['default']}."
         )

@@ -366,7 +366,7 @@ spec:
               flow:
                 type: object
                 description: >-
-                  Flow (a tree of dependent jobs) to create on each run. Set exactly one of jobTemplate and flow.
+                  Flow (a graph or tree of jobs) to create on each run. Set exactly one of jobTemplate and flow.
                 required: [templateRef]
                 properties:
                   templateRef:

@@ -21,7 +21,7 @@ async def signal(
             "-d --data JSON|@FILE|-", "Value of the signal. Use @FILE to read a file, or - for stdin. Defaults to true."
         ),
     ] = None,
-    queue: Annotated[str | None, option("-q --queue QUEUE", "Queue of the job that has the idempotency key.")] = None,
+    queue: Annotated[str | None, option("--queue QUEUE", "Queue of the job that has the idempotency key.")] = None,
     name: Annotated[str | None, option("--name NAME", "Name of the job that has the idempotency key.")] = None,
 ) -> int:
     """Send a signal to a job or a flow.
