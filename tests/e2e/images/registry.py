@@ -20,12 +20,17 @@ _MANIFEST_TYPES = (
 )
 
 
-@contextmanager
-def serve(directory):
-    """Start a registry and yield a client for its API."""
+def find_binary():
+    """Return the path of the registry server, unpacking it from Debian if necessary."""
     binary = shutil.which("docker-registry") or _PREFIX / "usr/bin/docker-registry"
     if not shutil.which(binary):
         debian.unpack("docker-registry", _PREFIX)
+    return binary
+
+
+@contextmanager
+def serve(directory):
+    """Start a registry and yield a client for its API."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
     config = {
         "version": "0.1",
@@ -37,7 +42,7 @@ def serve(directory):
     headers, transport = {"Accept": ", ".join(_MANIFEST_TYPES)}, httpx.HTTPTransport(retries=8)
     with (
         (directory / "registry.log").open("w") as log,
-        subprocess.Popen([binary, "serve", directory / "config.yml"], stderr=log) as server,
+        subprocess.Popen([find_binary(), "serve", directory / "config.yml"], stderr=log) as server,
         httpx.Client(base_url=f"http://{address}/v2/", headers=headers, transport=transport, timeout=60) as client,
     ):
         try:
