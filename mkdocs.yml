@@ -108,4 +108,5 @@ nav:
       - reference/glossary.md
   - Contributing:
       - contributing/cluster.md
+      - contributing/release.md
       - adr/0001-one-wheel-four-packages.md

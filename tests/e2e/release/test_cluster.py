@@ -2,6 +2,8 @@
 
 import shutil
 import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
@@ -12,6 +14,7 @@ from tools.cluster import chart, lifecycle, settings
 from tools.cluster.commands import run
 from tools.cluster.kubectl import Kubectl
 
+GUIDE = snippets.read("docs/howto/install-on-kubernetes.md")
 pytestmark = pytest.mark.timeout(1800)
 
 
@@ -46,6 +49,18 @@ def assert_scheduled_job_runs(kubectl, image):
     assert kubectl.get("broker/default")["status"]["image"].startswith(image)
 
 
+def assert_minimal_worker_runs(engine, kubectl, base, directory):
+    directory.mkdir()
+    for block in GUIDE:
+        if block.title:
+            (directory / block.title).write_text(block.text.replace("registry.example.com/team", "localhost"))
+    engine.build("--tag=localhost/reports:1", directory, base=base)
+    engine.load_into_node("localhost/reports:1")
+    kubectl("apply", f"--filename={directory / 'pool.yaml'}")
+    plugin = Path(sys.executable).with_name("kubectl-anvilmq")
+    assert "report.csv" in run(plugin, "add", "reports", "report", '--data={"format": "csv"}', "--wait", timeout=180)
+
+
 def install_from_checkout(engine, *args, **variables):
     flags = [*engine.build_flags(), f"--build-arg=BASE={engine.base_image()}"]
     environment = engine.environment() | {"ENGINE": engine.program, "BUILD_FLAGS": " ".join(flags)} | variables
@@ -55,7 +70,7 @@ def install_from_checkout(engine, *args, **variables):
 
 def test_release_files_alone_run_a_job_in_three_commands(engine, kubectl, tmp_path):
     downloads = shutil.copytree(release.DIST, tmp_path / "downloads")
-    (block,) = [block for block in snippets.read("docs/howto/install-on-kubernetes.md") if "kind load" in block.text]
+    (block,) = [block for block in GUIDE if "kind load" in block.text]
     commands = block.text.splitlines()
     assert len(commands) <= 3
     environment = engine.environment() | {"KIND_CLUSTER_NAME": settings.CLUSTER_NAME}
@@ -72,6 +87,7 @@ def test_script_installs_without_a_registry_and_upgrades_through_one(engine, kub
     example = (settings.ROOT / "examples/kubernetes/hello.yaml").read_text()
     kubectl("apply", "--filename=-", stdin=example.replace("busybox:1.37", "localhost/anvilmq:loaded"))
     assert_scheduled_job_runs(kubectl, "localhost/anvilmq:loaded")
+    assert_minimal_worker_runs(engine, kubectl, "localhost/anvilmq:loaded", tmp_path / "worker")
 
     node = engine("inspect", "--format={{.State.Pid}}", f"{settings.CLUSTER_NAME}-control-plane").strip()
     with registry.serve(tmp_path) as api:
