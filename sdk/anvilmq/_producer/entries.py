@@ -60,7 +60,7 @@ class Entry(msgspec.Struct, eq=False):
         job: The job to send, or None for a ticket.
         deadline: Monotonic time at which the caller times out.
         loop: The event loop that owns `future`, or None for a blocking caller.
-        resolved: Whether the result has been dispatched to the caller. Only the I/O loop sets this.
+        resolved: Whether the result has been dispatched to the caller. Only the thread that handles its frame sets this.
     """
 
     job: EncodedJob | None
@@ -123,7 +123,7 @@ def read_outcomes(count: int, response: BatchResponse) -> list[Added | Exception
 
 
 def deliver(
-    io_loop: asyncio.AbstractEventLoop, entries: Sequence[Entry], outcomes: Sequence[Added | Exception]
+    current_loop: asyncio.AbstractEventLoop | None, entries: Sequence[Entry], outcomes: Sequence[Added | Exception]
 ) -> None:
     """Resolve each entry's future on its own event loop, using one callback per loop."""
     by_loop: dict[asyncio.AbstractEventLoop | None, tuple[list[object], list[Added | Exception]]] = {}
@@ -137,7 +137,7 @@ def deliver(
         batch[0].append(entry.future)
         batch[1].append(outcome)
     for loop, batch in by_loop.items():
-        if loop is None or loop is io_loop:
+        if loop is None or loop is current_loop:
             _resolve(*batch)
             continue
         try:
