@@ -14,7 +14,7 @@ import msgspec
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from anvilmq_broker.domain import ids
+from anvilmq_broker.domain import ids, nesting
 from anvilmq_broker.domain.queues.names import QUEUE_NAME, QUEUE_NAME_RULE
 from anvilmq_broker.gateway import limits
 from anvilmq_broker.gateway.errors import (
@@ -95,12 +95,14 @@ def json_text(value: str, field: str, limit: int) -> str:
     without_nul(value, field)
     if len(value) * 4 > limit and (size := byte_length(value)) > limit:
         raise payload_too_large(field, size, limit)
+    if nesting.is_too_deep(value):
+        raise invalid(field, nesting.TOO_DEEP)
     try:
         msgspec.json.decode(value, type=msgspec.Raw)
     except msgspec.DecodeError:
         raise invalid(field, "must be valid JSON") from None
     except RecursionError:
-        raise invalid(field, "is nested too deeply; flatten the JSON value") from None
+        raise invalid(field, nesting.TOO_DEEP) from None
     return value
 
 

@@ -50,7 +50,7 @@ def test_wrong_type_is_rejected_as_a_value_and_as_a_default(type_: int, good: st
         ('{"day":"x","dya":1}', "did you mean 'day'?"),
         ("[]", "a JSON object"),
         ("{", "a JSON object"),
-        ('{"day":' + "[" * 5_000 + "]" * 5_000 + "}", "a JSON object"),
+        pytest.param('{"day":' + "[" * 100_000, "a JSON object", id="deep nesting"),
         ('{"day":"x"}', 'must be one of "a", "b"'),
     ],
 )

@@ -86,7 +86,8 @@ def test_unclosed_placeholder_is_rejected_with_a_remedy(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "data", [b"", b"{", b"$(params.n)", b'"\xff$("', b"'a'", b'"a" "b"', b"[" * 5_000 + b"]" * 5_000]
+    "data",
+    [b"", b"{", b"$(params.n)", b'"\xff$("', b"'a'", b'"a" "b"', pytest.param(b"[" * 100_000, id="deep nesting")],
 )
 def test_invalid_json_is_rejected(data: bytes) -> None:
     with pytest.raises(SubstitutionError, match="JSON"):

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
+from anvilmq_broker.domain import nesting
 from anvilmq_broker.domain.errors import Rejection
 
 MAX_INTEGER: Final = 2**53 - 1
@@ -65,6 +66,8 @@ def check(parameters: Sequence[Parameter], field: str = "parameters") -> Rejecti
         if parameter.type and parameter.type not in TYPES:
             return _invalid_declaration(f"{path}.type", "is not a known type")
         for value_path, text in _declared_values(parameter, path):
+            if nesting.is_too_deep(text):
+                return _invalid_declaration(value_path, nesting.TOO_DEEP)
             if not _has_type(parameter, _decode(text)):
                 return _invalid_declaration(value_path, f"must be {_type(parameter).name}, encoded as JSON")
         if parameter.default_json is not None and not _is_allowed(parameter, _decode(parameter.default_json)):

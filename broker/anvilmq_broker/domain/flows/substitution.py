@@ -18,6 +18,8 @@ from typing import Any, AnyStr, Final
 
 import msgspec
 
+from anvilmq_broker.domain import nesting
+
 RUN_NAMES: Final = ("run.id", "run.time", "run.date")
 """Built-in placeholders: the flow ID, the run's ISO 8601 time, and its date in the schedule's time zone."""
 
@@ -53,7 +55,6 @@ Each branch starts with a literal, which lets the regex skip other text quickly.
 _MASKS: Final = ((b"\\\\", b"\x01"), (b'\\"', b"\x02"), (b"\\u0028", b"\x03"), (b"\\u0029", b"\x04"))
 """Hides escapes behind bytes that valid JSON cannot contain, so that every remaining quote delimits a string."""
 COMPOSITE: Final = "'$({})' is {}, so it must be the whole value of a JSON string and cannot be combined with text"
-_TOO_DEEP: Final = "is nested too deeply; reduce the depth of the JSON"
 
 
 class SubstitutionError(ValueError):
@@ -106,6 +107,8 @@ def check_json(data: bytes, known: Collection[str]) -> None:
 
 def json_names(data: bytes) -> Iterator[str]:
     """Apply `names` to every string value in a JSON document. Invalid JSON also raises SubstitutionError."""
+    if nesting.is_too_deep(data):
+        raise SubstitutionError(nesting.TOO_DEEP)
     for token in dict.fromkeys(_split_json(data)[1::2]):
         if not _is_key(token):
             yield from names(_decode_token(token))
@@ -236,7 +239,7 @@ def _validate_json(data: bytes) -> None:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise SubstitutionError(f"is not valid JSON ({error})") from None
     except RecursionError:
-        raise SubstitutionError(_TOO_DEEP) from None
+        raise SubstitutionError(nesting.TOO_DEEP) from None
 
 
 def _encode(value: Any) -> bytes:
@@ -244,4 +247,4 @@ def _encode(value: Any) -> bytes:
     try:
         return msgspec.json.encode(value)
     except RecursionError:
-        raise SubstitutionError(_TOO_DEEP) from None
+        raise SubstitutionError(nesting.TOO_DEEP) from None

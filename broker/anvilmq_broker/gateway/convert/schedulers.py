@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
+from anvilmq_broker.domain import nesting
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.schedulers import FlowTarget, SchedulerRecord, SchedulerSpec
@@ -143,6 +144,8 @@ def _parse_flow_target(target: pb.FlowTarget, field: str) -> FlowTarget:
     text = target.parameters_json
     if text:
         validate.text(text, f"{field}.parameters_json", limits.MAX_PARAMETERS_BYTES)
+        if nesting.is_too_deep(text):
+            raise parameter_invalid(f"{field}.parameters_json", nesting.TOO_DEEP)
         try:
             msgspec.json.decode(text, type=dict[str, Any])
         except (msgspec.DecodeError, RecursionError):

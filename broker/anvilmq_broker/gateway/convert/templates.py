@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from anvilmq_broker.domain import nesting
 from anvilmq_broker.domain.flows import parameters
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.templates import TemplateRecord, TemplateSpec
@@ -92,7 +93,8 @@ def parse_parameters(text: str, field: str) -> str:
     except (Rejected, msgspec.DecodeError, RecursionError) as error:
         if isinstance(error, Rejected) and error.rejection.reason != "INVALID_FIELD":
             raise
-        raise parameter_invalid(field, "must be a JSON object, such as {}") from None
+        problem = nesting.TOO_DEEP if nesting.is_too_deep(text) else "must be a JSON object, such as {}"
+        raise parameter_invalid(field, problem) from None
     return text
 
 
