@@ -41,7 +41,13 @@ test: lint ## Run static checks, unit tests and real-process tests (needs no roo
 unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 	@$(PYTEST) tests/unit $(ARGS)
 
-e2e: e2e-lowest e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring e2e-images e2e-cluster ## Run the tests that need other servers, a compiler or a cluster
+E2E := e2e-lowest e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring e2e-images e2e-cluster
+
+e2e: $(E2E) ## Run the tests that need other servers, a compiler or a cluster
+
+.PHONY: list-e2e
+list-e2e:
+	@echo $(E2E)
 
 e2e-lowest: $(STAMP) ## Test the wheel with the lowest supported version of each dependency
 	@UV=$(BIN)/uv scripts/test-lowest.sh $(ARGS)
@@ -59,7 +65,8 @@ soak: $(STAMP) ## Check exact delivery and resource use for 20 minutes
 e2e-postgres: $(STAMP) ## Test on PostgreSQL 18 (installed with micromamba if it is missing)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.pgbouncer
-	@ANVILMQ_TEST_DATABASES=postgres $(PYTEST) tests/e2e/postgres tests/unit/conformance tests/compatibility/test_data.py $(ARGS)
+	@ANVILMQ_TEST_DATABASES=postgres ANVILMQ_MODEL_RUNS=$${ANVILMQ_MODEL_RUNS:-16} \
+		$(PYTEST) tests/e2e/postgres tests/unit/conformance tests/compatibility/test_data.py $(ARGS)
 
 .PHONY: postgres-versions
 postgres-versions: ## Run e2e-postgres on PostgreSQL 16 and 17 (CI tests 18)
@@ -123,6 +130,13 @@ docs: $(STAMP) ## Build the manual into build/docs and check its links
 
 e2e-cluster: $(STAMP) ## Run the Kubernetes tests on a kind cluster
 	@PYTHONSAFEPATH= PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m tests.e2e.kubernetes $(ARGS)
+
+.PHONY: pod-disruptions upgrade-first-release
+pod-disruptions: ## Disrupt 50 running pod jobs on a kind cluster (e2e-cluster uses 4)
+	@ANVILMQ_TEST_POD_JOBS=50 $(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/test_pool_disruptions.py $(ARGS)"
+
+upgrade-first-release: ## Upgrade the chart from 0c682d2 under load (e2e-cluster upgrades from 88a466e)
+	@ANVILMQ_TEST_RELEASE=0c682d2 $(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/test_upgrade.py $(ARGS)"
 
 .PHONY: e2e-images
 e2e-images: $(STAMP) ## Build, run and push the images (needs a container engine, as e2e-cluster does)

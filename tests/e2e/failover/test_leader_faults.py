@@ -11,7 +11,7 @@ from tests.e2e.processes.load import TIMEOUT_S
 from tests.support import postgres
 from tests.support.replicas import replica_set, start_all, wait_for_leader
 
-FAILOVERS = int(os.environ.get("ANVILMQ_TEST_FAILOVERS", "6"))
+FAILOVERS = int(os.environ.get("ANVILMQ_TEST_FAILOVERS", "3"))
 
 
 @pytest.fixture

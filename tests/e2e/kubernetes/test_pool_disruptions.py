@@ -1,6 +1,7 @@
-"""Pod jobs survive the loss of their runner, their broker and their pod."""
+"""Pod jobs survive the loss of their runner, their broker and their pod. ANVILMQ_TEST_POD_JOBS sets their number."""
 
 import json
+import os
 
 import pytest
 
@@ -13,7 +14,7 @@ from tests.e2e.kubernetes.waiting import wait_until
 
 pytestmark = [pytest.mark.deployed, pytest.mark.exclusive]
 
-JOBS = 50
+JOBS = int(os.environ.get("ANVILMQ_TEST_POD_JOBS", "4"))
 POOL = "workerpool/batch"
 RUNNER = "deployment/anvilmq-pool-batch"
 # Each pod holds its job's lock until it exits, and takes a while to stop, so any overlap is recorded.
@@ -35,7 +36,7 @@ CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage":
 
 
 @pytest.mark.timeout(900)
-def test_fifty_pod_jobs_survive_disruptions_without_overlapping(kubectl):
+def test_pod_jobs_survive_disruptions_without_overlapping(kubectl):
     handler = pod_handler("work", container(SCRIPT, volumeMounts=MOUNTS), spec=SHARING)
     observer = {"containers": [container("trap exit TERM; sleep 900 & wait", volumeMounts=MOUNTS)], **SHARING}
     kubectl.wait("--for=create", "serviceaccount/default")
