@@ -36,12 +36,12 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 	@PYTHONSAFEPATH= exec $(BIN)/python -m examples.hello
 
 test: lint ## Run static checks, unit tests and real-process tests (needs no root or container engine)
-	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/go --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring $(ARGS)
+	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/release --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/go --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring $(ARGS)
 
 unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 	@$(PYTEST) tests/unit $(ARGS)
 
-E2E := e2e-lowest e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring e2e-images e2e-cluster
+E2E := workflows e2e-lowest e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring e2e-images e2e-cluster
 
 e2e: $(E2E) ## Run the tests that need other servers, a compiler or a cluster
 
@@ -146,7 +146,7 @@ e2e-images: $(STAMP) ## Build, run and push the images (needs a container engine
 e2e-argocd: $(STAMP) ## Run only the Argo CD tests of e2e-cluster
 	@$(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/argocd $(ARGS)"
 
-images: $(STAMP) ## Build the operator, broker and worker images (ARGS=--help)
+images: $(STAMP) ## Build the image and save it as an archive (ARGS=--help)
 	@$(CLUSTER) images $(ARGS)
 
 demo: $(STAMP) ## Run a graph, a schedule and a worker on a kind cluster until Ctrl-C
@@ -154,6 +154,18 @@ demo: $(STAMP) ## Run a graph, a schedule and a worker on a kind cluster until C
 
 cluster: $(STAMP) ## Create or update a kind cluster with the chart installed (ARGS=down deletes it)
 	@$(CLUSTER) $(or $(ARGS),up)
+
+.PHONY: release release-cluster workflows
+release: $(STAMP) ## Build and verify the release artifacts in dist/ (REGISTRY=HOST/PATH names the image)
+	@PYTHONSAFEPATH= $(BIN)/python -m tools.release $(REGISTRY)
+	@$(BIN)/pytest --verbose tests/unit/repository/test_version.py tests/e2e/release --ignore=tests/e2e/release/test_cluster.py $(ARGS)
+
+release-cluster: $(STAMP) ## Install the artifacts in dist/ on a kind cluster, and run deploy/install.sh there
+	@test -f dist/SHA256SUMS || { echo "error: dist/ has no release; run 'make release' first" >&2; exit 1; }
+	@$(BIN)/pytest --verbose tests/e2e/release/test_cluster.py $(ARGS)
+
+workflows: $(STAMP) ## Check the GitHub Actions workflows with actionlint (installed with micromamba)
+	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.actionlint
 
 proto: $(STAMP) ## Generate Python code from the .proto files
 	@$(BIN)/python scripts/proto.py

@@ -15,9 +15,11 @@ from tools.cluster import packages, settings
 from tools.cluster.commands import run
 
 PYTHONS = re.findall(r"Python :: (3\.\d+)", "\n".join(release.PROJECT["classifiers"]))
+COMMIT = run("git", "rev-parse", "HEAD").strip()
 SOURCES = {
     "file": f"{release.WHEEL}[broker,dashboard]",
-    "git": f"anvilmq[broker,dashboard] @ git+{settings.ROOT.as_uri()}@{run('git', 'rev-parse', 'HEAD').strip()}",
+    # Older versions of pip reject a URL without a host.
+    "git": f"anvilmq[broker,dashboard] @ git+file://localhost{settings.ROOT}@{COMMIT}",
 }
 
 
