@@ -228,8 +228,8 @@ async def retry(
     _print_outcome(cli, response, f"{response.retried_count} retried", flow_id)
     if not response.retried_count:
         cli.terminal.note(
-            "nothing in the flow has failed or been cancelled, unless it is an optional step or an item of a loop that "
-            "is still running; use --from STEP to run a finished step again, or `anvilmq job retry` for one job"
+            "nothing in the flow has failed or been cancelled, apart from any optional steps; "
+            "use --from STEP to run a finished step of a graph again"
         )
 
 
