@@ -48,7 +48,7 @@ MAX_ITEMS: Final = 1_000
 MAX_APPLY_MS: Final = 20
 """Time budget for each phase of an iteration: applying commands, dispatching jobs and running queries."""
 MAX_JOBS_PER_READ: Final = 8
-"""Maximum number of GetJob queries that share statements. Each response can take a few megabytes."""
+"""Maximum number of GetJob and WaitJob queries that share statements. Each response can take a few megabytes."""
 MAX_WAIT_MS: Final = 10_000
 """An idle engine wakes this often, so that it notices when the wall clock jumps forward."""
 IDLE_MS: Final = 1_000
@@ -448,31 +448,33 @@ class Engine:
             if isinstance(query, StorageQuery):
                 self._storage.execute(peer, call, query, now_ms)
                 continue
-            if isinstance(query, GetJob):
+            if isinstance(query, GetJob | WaitJob):
                 self._get_jobs(peer, {call: query}, now_ms)
                 continue
             response = self._reader.execute(query, now_ms)
             if isinstance(response, Info):
                 response = replace(response, maintenance_reason=self._storage.maintenance_reason)
-            if isinstance(query, WaitJob) and self._reader.must_wait(query, response):
-                memory.watches.open(Watch(peer, call, query), began)
-            elif isinstance(query, ReadEvents) and event_polls.must_wait(query, response):
+            if isinstance(query, ReadEvents) and event_polls.must_wait(query, response):
                 memory.event_polls.open(peer, call, query, began)
             else:
                 peer.send(link.encode_response(call, response))
         self._hub.flush()
 
-    def _get_jobs(self, peer: Peer, calls: dict[int, GetJob], now_ms: int) -> None:
-        """Run a GetJob query together with those from the same gateway that directly follow it."""
+    def _get_jobs(self, peer: Peer, calls: dict[int, GetJob | WaitJob], now_ms: int) -> None:
+        """Run a GetJob or WaitJob query together with those from the same gateway that directly follow it."""
         waiting = self.memory.queries
         while waiting and len(calls) < MAX_JOBS_PER_READ:
             next_peer, call, query = waiting[0]
-            if next_peer is not peer or not isinstance(query, GetJob):
+            if next_peer is not peer or not isinstance(query, GetJob | WaitJob):
                 break
             waiting.popleft()
             calls[call] = query
-        for call, response in zip(calls, self._reader.get_jobs(list(calls.values()), now_ms), strict=True):
-            peer.send(link.encode_response(call, response))
+        responses = self._reader.get_jobs(list(calls.values()), now_ms)
+        for (call, query), response in zip(calls.items(), responses, strict=True):
+            if isinstance(query, WaitJob) and self._reader.must_wait(query, response):
+                self.memory.watches.open(Watch(peer, call, query), self._clock.monotonic_ms())
+            else:
+                peer.send(link.encode_response(call, response))
 
     def _run_maintenance(self, wrote: bool) -> None:
         mono = self._clock.monotonic_ms()

@@ -64,10 +64,8 @@ class Reader:
                 return self._annotate_queues(self._store.query(query, now_ms), now_ms)
             case GetQueueMetrics():
                 return self._queue_metrics(query, now_ms)
-            case WaitJob():
-                return self._annotate_job(self._store.query(GetJob(query.ref, query.full), now_ms))
-            case GetJob():
-                return self._annotate_job(self._store.query(query, now_ms))
+            case GetJob() | WaitJob():
+                return self.get_jobs([query], now_ms)[0]
             case ListJobs():
                 return self._annotate_page(self._store.query(query, now_ms))
             case GetScheduler() | ListSchedulers() | ListDefinitions():
@@ -75,9 +73,10 @@ class Reader:
             case _:
                 return self._store.query(query, now_ms)
 
-    def get_jobs(self, queries: Sequence[GetJob], now_ms: int) -> list[QueryResult]:
+    def get_jobs(self, queries: Sequence[GetJob | WaitJob], now_ms: int) -> list[QueryResult]:
         """Like `execute`, for several jobs."""
-        return [self._annotate_job(response) for response in self._store.get_jobs(queries, now_ms)]
+        reads = [GetJob(query.ref, query.full) if isinstance(query, WaitJob) else query for query in queries]
+        return [self._annotate_job(response) for response in self._store.get_jobs(reads, now_ms)]
 
     def must_wait(self, query: WaitJob, response: QueryResult) -> bool:
         """Return whether the job is unfinished and the caller asked to wait for it."""

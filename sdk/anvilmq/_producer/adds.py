@@ -87,14 +87,14 @@ class AddBatcher:
     async def wait_for_capacity(self, deadline: float) -> None:
         """Wait in FIFO order until the backlog has capacity. Raise Unavailable at the deadline."""
         loop = asyncio.get_running_loop()
-        ticket = Entry(None, 0, deadline, loop.create_future(), loop)
-        self._queue(ticket)
-        await ticket.future  # type: ignore[misc]  # Entries that have a loop use asyncio futures.
+        future = loop.create_future()
+        self._queue(Entry(None, 0, deadline, future), loop)
+        await future
 
     def wait_for_capacity_sync(self, deadline: float) -> None:
         """Blocking version of `wait_for_capacity`, for code that is not running in an event loop."""
-        ticket = Entry(None, 0, deadline, threads.new_future(), None)
-        self._queue(ticket)
+        ticket = Entry(None, 0, deadline, threads.new_future())
+        self._queue(ticket, None)
         ticket.future.result()
 
     def add(self, job: EncodedJob, size: int, deadline: float) -> asyncio.Future[Added]:
@@ -102,7 +102,7 @@ class AddBatcher:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Added] = loop.create_future()
         self._io.check()
-        if self._backlog.put(Entry(job, size, deadline, future, loop)):
+        if self._backlog.put(Entry(job, size, deadline, future)):
             self._wake(loop)
         return future
 
@@ -110,14 +110,14 @@ class AddBatcher:
         """Blocking version of `add`, for code that is not running in an event loop."""
         future: futures.Future[Added] = threads.new_future()
         self._io.check()
-        if self._backlog.put(Entry(job, size, deadline, future, None)):
+        if self._backlog.put(Entry(job, size, deadline, future)):
             self._wake(None)
         return future.result()
 
-    def _queue(self, ticket: Entry) -> None:
+    def _queue(self, ticket: Entry, loop: asyncio.AbstractEventLoop | None) -> None:
         self._io.check()
         if self._backlog.queue(ticket):
-            self._wake(ticket.loop)
+            self._wake(loop)
 
     def _wake(self, loop: asyncio.AbstractEventLoop | None) -> None:
         """Start to send. Async callers defer this so that all adds from one loop iteration share a frame."""
@@ -144,7 +144,7 @@ class AddBatcher:
             self._direct.acknowledged += 1
             # Check first, so that a caller that adds its next job at once sends it itself.
             has_waiting = self._backlog.has_waiting()
-            deliver(None, frame.entries, read_outcomes(len(frame.entries), response))
+            deliver(frame.entries, read_outcomes(len(frame.entries), response))
             if has_waiting:
                 self._dispatch()
             if self._flushes or self._backlog.full:
@@ -354,12 +354,12 @@ class AddBatcher:
         self._notify_callers(entries, outcomes)
 
     def _notify_callers(self, entries: Sequence[Entry], outcomes: Sequence[Added | Exception]) -> None:
-        deliver(self._io.loop, entries, outcomes)
+        deliver(entries, outcomes)
         self._on_entries_removed()
 
     def _on_entries_removed(self) -> None:
         if admitted := self._backlog.admit():
-            deliver(self._io.loop, admitted, [""] * len(admitted))
+            deliver(admitted, [""] * len(admitted))
         if self._flushes:
             for newest, done in self._flushes:
                 if self._is_flushed(newest):
@@ -394,7 +394,7 @@ class AddBatcher:
         now = self._clock.monotonic()
         late = [entry for entry in framed if entry.deadline <= now]
         if frame is not None and late:
-            deliver(self._io.loop, late, [self._timeout_error(frame.outcome) for _ in late])
+            deliver(late, [self._timeout_error(frame.outcome) for _ in late])
         expired, tickets = self._backlog.expire(now, framed)
         self._notify_callers([*expired, *tickets], [self._timeout_error("not_sent") for _ in (*expired, *tickets)])
         if (

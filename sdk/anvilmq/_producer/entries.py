@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Sequence
-from concurrent import futures
 from typing import Final, NamedTuple
 
 import msgspec
 from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
 from anvilmq import errors
-from anvilmq._transport import method
+from anvilmq._transport import method, waiters
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
 ADD_STREAM: Final = method(
@@ -59,15 +57,13 @@ class Entry(msgspec.Struct, eq=False):
     Attributes:
         job: The job to send, or None for a ticket.
         deadline: Monotonic time at which the caller times out.
-        loop: The event loop that owns `future`, or None for a blocking caller.
         resolved: Whether the result has been dispatched to the caller. Only the thread that handles its frame sets this.
     """
 
     job: EncodedJob | None
     size: int
     deadline: float
-    future: asyncio.Future[Added] | futures.Future[Added]
-    loop: asyncio.AbstractEventLoop | None
+    future: waiters.Waiter[Added]
     serial: int = 0
     resolved: bool = False
 
@@ -122,37 +118,11 @@ def read_outcomes(count: int, response: BatchResponse) -> list[Added | Exception
     return outcomes
 
 
-def deliver(
-    current_loop: asyncio.AbstractEventLoop | None, entries: Sequence[Entry], outcomes: Sequence[Added | Exception]
-) -> None:
-    """Resolve each entry's future on its own event loop, using one callback per loop."""
-    by_loop: dict[asyncio.AbstractEventLoop | None, tuple[list[object], list[Added | Exception]]] = {}
+def deliver(entries: Sequence[Entry], outcomes: Sequence[Added | Exception]) -> None:
+    """Resolve the future of each entry that has no result yet."""
+    unresolved = []
     for entry, outcome in zip(entries, outcomes, strict=True):
-        if entry.resolved:
-            continue
-        entry.resolved = True
-        batch = by_loop.get(entry.loop)
-        if batch is None:
-            batch = by_loop[entry.loop] = ([], [])
-        batch[0].append(entry.future)
-        batch[1].append(outcome)
-    for loop, batch in by_loop.items():
-        if loop is None or loop is current_loop:
-            _resolve(*batch)
-            continue
-        try:
-            loop.call_soon_threadsafe(_resolve, *batch)
-        except RuntimeError:
-            # The caller's loop has closed, so nothing is waiting for these results.
-            continue
-
-
-def _resolve(waiting: Sequence[object], outcomes: Sequence[Added | Exception]) -> None:
-    future: asyncio.Future[Added] | futures.Future[Added]
-    for future, outcome in zip(waiting, outcomes, strict=True):  # type: ignore[assignment]
-        if future.done():
-            continue
-        if isinstance(outcome, Exception):
-            future.set_exception(outcome)
-        else:
-            future.set_result(outcome)
+        if not entry.resolved:
+            entry.resolved = True
+            unresolved.append((entry.future, outcome))
+    waiters.resolve(unresolved)

@@ -10,12 +10,13 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent import futures
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from anvilmq._jobs.attempts import Attempt
 from anvilmq._producer.running_job import RUNNING_JOB
 from anvilmq._transport.clock import Clock
 from anvilmq._transport.iothread import InlineIo, Reply
+from anvilmq._transport.waiters import Waiter
 from anvilmq._worker.handlers import Handlers, Threads
 
 T = TypeVar("T")
@@ -137,12 +138,12 @@ class BlockingEnvIo(EnvIo):
 
 
 class _BlockingReply(Reply[T]):
-    def __init__(self, future: futures.Future[T], wait: Callable[[futures.Future[T]], None]) -> None:
+    def __init__(self, future: Waiter[T], wait: Callable[[futures.Future[T]], None]) -> None:
         super().__init__(future)
         self._wait = wait
 
     def result(self) -> T:
-        self._wait(self.future)
+        self._wait(cast("futures.Future[T]", self.future))
         return super().result()
 
 

@@ -18,6 +18,7 @@ from typing import Any, Generic, TypeVar
 from anvilmq import errors
 from anvilmq._transport import threads
 from anvilmq._transport.clock import Clock, SystemClock
+from anvilmq._transport.waiters import Waiter
 
 T = TypeVar("T")
 
@@ -59,7 +60,7 @@ class Reply(Generic[T]):
 
     __slots__ = ("future",)
 
-    def __init__(self, future: futures.Future[T]) -> None:
+    def __init__(self, future: Waiter[T]) -> None:
         self.future = future
 
     def __await__(self) -> Generator[Any, None, T]:

@@ -15,7 +15,7 @@ import msgspec
 
 from anvilmq import errors
 from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
-from anvilmq._transport import Transport, method, retry, threads
+from anvilmq._transport import Transport, method, retry, waiters
 from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io, Reply
 from anvilmq._worker.leases import Lease, LeaseTable
@@ -158,7 +158,7 @@ class Session:
         self._post(lambda: self._put_log(attempt, entry))
 
     def save_step(self, attempt: Attempt, step: wire.StepResult) -> Reply[None]:
-        pending = PendingStep(step, threads.new_future())
+        pending = PendingStep(step, waiters.new())
         self._post(lambda: self._put_step(attempt, pending))
         return Reply(pending.saved)
 
@@ -467,9 +467,9 @@ class Session:
 
     def _put_step(self, attempt: Attempt, pending: PendingStep) -> None:
         if not self._is_running(attempt) or (self._task is not None and self._task.done()):
-            pending.finish(errors.LeaseLost())
+            pending.fail(errors.LeaseLost())
         elif not self._broker_saves_steps:
-            pending.finish(errors.Unimplemented("job.step needs a newer broker. Upgrade the broker."))
+            pending.fail(errors.Unimplemented("job.step needs a newer broker. Upgrade the broker."))
         else:
             self._outbox.steps.unsent.append(pending)
 

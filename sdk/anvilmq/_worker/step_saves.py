@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections import deque
-from concurrent import futures
 from typing import Final, NamedTuple
 
 from anvilmq import errors
+from anvilmq._transport import waiters
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 MAX_ITEMS: Final = 1_000
@@ -19,15 +18,10 @@ class PendingStep(NamedTuple):
     """A result, and the future that its handler is waiting for."""
 
     step: wire.StepResult
-    saved: futures.Future[None]
+    saved: waiters.Waiter[None]
 
-    def finish(self, error: Exception | None = None) -> None:
-        # The handler can be cancelled at any moment.
-        with contextlib.suppress(futures.InvalidStateError):
-            if error is None:
-                self.saved.set_result(None)
-            else:
-                self.saved.set_exception(error)
+    def fail(self, error: Exception) -> None:
+        waiters.resolve([(self.saved, error)])
 
 
 class StepSaves:
@@ -56,8 +50,8 @@ class StepSaves:
     def acknowledge(self, response: wire.SaveStepsResponse) -> None:
         """Resume the handlers whose results the broker has committed or rejected."""
         rejections = {error.index: errors.from_item_error(error) for error in response.errors}
-        for index, pending in enumerate(self._sent.pop(response.seq, ())):
-            pending.finish(rejections.get(index))
+        batch = self._sent.pop(response.seq, ())
+        waiters.resolve((pending.saved, rejections.get(index)) for index, pending in enumerate(batch))
 
     def disconnected(self) -> None:
         """Send the unacknowledged results again after reconnecting. The broker ignores those that it already has."""
@@ -70,7 +64,7 @@ class StepSaves:
         kept: deque[PendingStep] = deque()
         for pending in self.unsent:
             if token in (None, pending.step.lease_token):
-                pending.finish(error)
+                pending.fail(error)
             else:
                 kept.append(pending)
         self.unsent = kept

@@ -11,6 +11,7 @@ from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.jobs import CancelJob, JobFound, WaitJob
 from anvilmq_broker.domain.state import State, WaitReason
 from anvilmq_broker.engine.inbox import CHUNK_ITEMS
+from anvilmq_broker.engine.loop import MAX_JOBS_PER_READ
 from tests.support import bundles
 from tests.support.rules import rule
 from tests.unit.engine.rig import Rig, rejection
@@ -273,6 +274,22 @@ async def test_wait_job_returns_when_the_job_finishes() -> None:
         result = await watch
         assert isinstance(result, JobFound)
         assert (result.job.state, result.job.result) == (State.COMPLETED, b"42")
+
+
+async def test_concurrent_waits_share_their_reads(monkeypatch) -> None:
+    async with Rig() as rig:
+        refs = [await rig.add_one() for _ in range(MAX_JOBS_PER_READ)]
+        store, reads = rig.engine._engine._store, []
+        get_jobs = store.get_jobs
+        monkeypatch.setattr(store, "get_jobs", lambda queries, now_ms: reads.append(1) or get_jobs(queries, now_ms))
+
+        watches = [asyncio.ensure_future(rig.broker.query(WaitJob(ref, 5_000))) for ref in refs]
+        await rig.engine.settle()
+
+        assert len(reads) == 1
+        await rig.engine.advance(5_000)
+        assert [result.job.number for result in await asyncio.gather(*watches)] == [ref.number for ref in refs]
+        assert len(reads) == 2
 
 
 async def test_wait_job_returns_the_current_state_on_timeout() -> None:

@@ -206,8 +206,11 @@ async def wait_job(context: Context, call: Call, request: pb.WaitJobRequest) -> 
     """Return a job when it finishes or when `wait_ms` has elapsed, whichever comes first."""
     requested_ms = validate.number(request.wait_ms, "wait_ms", 0, limits.MAX_WAIT_MS)
     full = request.view != types_pb2.JOB_VIEW_BASIC
-    record = await _find(context, call, request.job_id, full=full)
-    if record.state < State.COMPLETED and requested_ms:
+    # Most calls wait, so this first read serves only to find the queue and omits the payload.
+    record = await _find(context, call, request.job_id, full=full and not requested_ms)
+    if requested_ms and full and record.state >= State.COMPLETED:
+        record = await _find(context, call, request.job_id, full=True)
+    elif requested_ms and record.state < State.COMPLETED:
         wait_ms = call.wait_ms(requested_ms, context.clock.monotonic_ms())
         ref = JobRef(record.number, record.created_ms)
         wait = WaitJob(ref, wait_ms, full)
