@@ -1,10 +1,10 @@
 """Manage the kind cluster for the end-to-end tests and the demo."""
 
 import argparse
-import contextlib
+import os
 import signal
-import subprocess
 import sys
+from pathlib import Path
 
 from tools.cluster import demo, images, lifecycle, settings
 from tools.cluster.commands import CommandError
@@ -13,6 +13,7 @@ from tools.cluster.commands import CommandError
 def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Clean up as for Ctrl-C.
     options = _parser().parse_args()
+    os.environ["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"  # For `kubectl anvilmq`.
     match options.command:
         case "up":
             with lifecycle.locked() as engine:
@@ -21,11 +22,10 @@ def main() -> None:
             with lifecycle.locked() as engine:
                 lifecycle.down(engine)
         case "demo":
-            with contextlib.suppress(KeyboardInterrupt), lifecycle.running():
-                demo.run()
+            demo.main()
         case "run":
             with lifecycle.connected():
-                sys.exit(subprocess.call([options.program, *options.args], env=settings.environment()))
+                os.execvpe(options.program, [options.program, *options.args], settings.environment())  # noqa: S606
         case "images":
             _build_images(options)
 
@@ -45,7 +45,7 @@ def _parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(dest="command", required=True)
     commands.add_parser("up", help="create or update the cluster and leave it running")
     commands.add_parser("down", help="delete the cluster")
-    commands.add_parser("demo", help="run a graph, a schedule and a worker until Ctrl-C")
+    commands.add_parser("demo", help="take a guided tour of a schedule, a graph, a failure and the dashboard")
     run = commands.add_parser("run", help="run a program, such as kubectl or helm, with access to the cluster")
     run.add_argument("program")
     run.add_argument("args", nargs=argparse.REMAINDER)
@@ -59,3 +59,5 @@ if __name__ == "__main__":
         main()
     except (CommandError, OSError) as error:
         sys.exit(f"error: {error}")
+    except KeyboardInterrupt:
+        sys.exit("Interrupted. To delete a partly created cluster, run: make cluster ARGS=down")

@@ -1,5 +1,6 @@
 """Runs the cluster with Docker or Podman on a machine that can reach an image registry."""
 
+import re
 import tempfile
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
@@ -8,9 +9,12 @@ from typing import Any, Final
 import yaml
 
 from tools.cluster import settings
-from tools.cluster.commands import run
+from tools.cluster.commands import run, run_with_steps
 
 MANIFESTS: Final = Path(__file__).with_name("manifests")
+_BUILD_STEP: Final = re.compile(r"(?:\[\d+/\d+\] STEP |STEP |Step |#\d+ \[).*?((?:FROM|RUN) .*)")
+"""A slow instruction in the output of Podman, Docker's legacy builder or BuildKit."""
+_KIND_STEP: Final = re.compile(r" • ([ -~]+[A-Za-z)])")
 
 
 class Engine:
@@ -23,10 +27,10 @@ class Engine:
         """Run a docker or podman command."""
         return run(self.program, *args, env=self.environment())
 
-    def kind(self, *args: str | Path, stdin: str = "") -> str:
+    def kind(self, *args: str | Path) -> str:
         """Run a kind command on the test cluster."""
         with self.network():
-            return run("kind", *args, f"--name={settings.CLUSTER_NAME}", stdin=stdin, env=self.environment())
+            return run("kind", *args, f"--name={settings.CLUSTER_NAME}", env=self.environment())
 
     def environment(self) -> dict[str, str]:
         return settings.environment() | {"KIND_EXPERIMENTAL_PROVIDER": self.program}
@@ -49,7 +53,8 @@ class Engine:
 
     def build(self, *args: str | Path, base: str = "") -> None:
         """Build a Dockerfile that takes its base image from the BASE argument."""
-        self("build", *self.build_flags(), f"--build-arg=BASE={base or self.base_image()}", *args)
+        flags = (*self.build_flags(), f"--build-arg=BASE={base or self.base_image()}")
+        run_with_steps(self.program, "build", *flags, *args, steps=_BUILD_STEP, env=self.environment())
 
     def save(self, archive: Path, *tags: str) -> None:
         """Write images to one uncompressed archive, in which they share their common layers."""
@@ -68,7 +73,10 @@ class Engine:
         return config
 
     def create_cluster(self) -> None:
-        self.kind("create", "cluster", "--config=-", "--retain", stdin=yaml.safe_dump(self.cluster_config()))
+        command = ("kind", "create", "cluster", "--config=-", "--retain", f"--name={settings.CLUSTER_NAME}")
+        config = yaml.safe_dump(self.cluster_config())
+        with self.network():
+            run_with_steps(*command, steps=_KIND_STEP, stdin=config, env=self.environment())
 
     def delete_cluster(self) -> None:
         self.kind("delete", "cluster")

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from tools.cluster import chart, images, packages, settings
-from tools.cluster.commands import CommandError, progress
+from tools.cluster import chart, images, packages, prerequisites, settings
+from tools.cluster.commands import CommandError, progress, reporting_activity
 from tools.cluster.engine import MANIFESTS, Engine
 from tools.cluster.kubectl import Kubectl
 from tools.cluster.offline import OfflineEngine
@@ -19,12 +19,13 @@ _CREATED: Final = settings.STATE / "created"
 
 def select_engine() -> Engine:
     name = settings.engine_name()
-    return OfflineEngine() if name == "offline" else Engine(name)
+    return OfflineEngine() if name == "offline" else Engine(prerequisites.engine_program(name))
 
 
 @contextmanager
 def locked() -> Iterator[Engine]:
     """Wait for exclusive use of the cluster, and install the required programs."""
+    prerequisites.check()
     engine = select_engine()
     settings.CACHE.mkdir(parents=True, exist_ok=True)
     with (settings.CACHE / "lock").open("w") as lock:
@@ -33,8 +34,9 @@ def locked() -> Iterator[Engine]:
         except BlockingIOError:
             progress("Waiting for another process that is using the cluster")
             fcntl.flock(lock, fcntl.LOCK_EX)
-        engine.install()
-        packages.install_clients()
+        with reporting_activity():
+            engine.install()
+            packages.install_clients()
         yield engine
 
 
@@ -48,7 +50,9 @@ def running() -> Iterator[None]:
             with engine.network():
                 yield
         finally:
-            if not keep:
+            if keep:
+                progress("Leaving the cluster running, as it was before. To delete it, run: make cluster ARGS=down")
+            else:
                 down(engine)
 
 
@@ -68,6 +72,7 @@ def is_running(engine: Engine) -> bool:
         return Kubectl().run("get", "--raw=/version", "--request-timeout=30s").returncode == 0
 
 
+@reporting_activity()
 def up(engine: Engine) -> None:
     """Create the cluster if necessary, then install the images and the chart from the working tree."""
     images.build(engine)
@@ -87,16 +92,20 @@ def up(engine: Engine) -> None:
     progress("The cluster is ready")
 
 
+@reporting_activity()
 def down(engine: Engine) -> None:
     """Delete the cluster, even if it is only partly created. Cached programs and images remain."""
-    if settings.STATE.exists():
-        progress("Deleting the cluster")
+    progress("Deleting the cluster (about 15 seconds)")
+    _delete(engine)
+
+
+def _delete(engine: Engine) -> None:
     engine.delete_cluster()
     shutil.rmtree(settings.STATE, ignore_errors=True)
 
 
 def _create(engine: Engine) -> None:
-    down(engine)
+    _delete(engine)
     progress(f"Creating a kind cluster with the {settings.engine_name()} engine")
     settings.AUDIT_LOG.parent.mkdir(parents=True)
     settings.AUDIT_LOG.touch()  # The API server would create a file that only root can read.

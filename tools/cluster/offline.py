@@ -86,8 +86,6 @@ class OfflineEngine(Engine):
         return config
 
     def create_cluster(self) -> None:
-        if Path("/sys/fs/cgroup/cgroup.controllers").exists():
-            raise CommandError("the offline engine requires cgroup v1; set CLUSTER_ENGINE to docker or podman")
         if not self._system_images.exists():
             self._build_node_image()
         Path("/lib/modules").mkdir(exist_ok=True)  # kind always mounts this directory.

@@ -22,9 +22,16 @@ _DEBIAN_PACKAGES: Final = {
 
 def install_clients() -> None:
     """Install kind, kubectl and Helm. Without a conda client, use the ones on the PATH."""
-    if _conda():
+    if conda():
         install_from_conda(settings.PROGRAMS, *_CLIENTS)
-    elif missing := [name for name in ("kind", "kubectl", "helm") if not shutil.which(name)]:
+    else:
+        require_clients()
+
+
+def require_clients() -> None:
+    """Raise CommandError unless kind, kubectl and Helm are on the PATH or can be installed."""
+    missing = [name for name in ("kind", "kubectl", "helm") if not shutil.which(name)]
+    if missing and not conda():
         raise CommandError(f"install {', '.join(missing)}, or install micromamba to download them automatically")
 
 
@@ -36,7 +43,7 @@ def install_from_conda(prefix: Path, *packages: str) -> None:
     progress(f"Installing {wanted}")
     shutil.rmtree(prefix, ignore_errors=True)
     channel = ("--override-channels", "--channel=conda-forge")
-    run(_conda() or "micromamba", "create", "--yes", "--quiet", "--prefix", prefix, *channel, *packages)
+    run(conda() or "micromamba", "create", "--yes", "--quiet", "--prefix", prefix, *channel, *packages)
     stamp.write_text(wanted)
 
 
@@ -50,8 +57,10 @@ def install_from_debian(*packages: str) -> None:
     """Install Debian packages system-wide. This requires root."""
     progress(f"Installing {' '.join(packages)}")
     run("apt-get", "update")
-    run("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "-y", "--no-install-recommends", *packages)
+    install = ("apt-get", "install", "-o", "DPkg::Lock::Timeout=600", "-y", "--no-install-recommends")
+    run("env", "DEBIAN_FRONTEND=noninteractive", *install, *packages)
 
 
-def _conda() -> str | None:
+def conda() -> str | None:
+    """Return the path of a conda client, if there is one."""
     return shutil.which("micromamba") or shutil.which("mamba") or shutil.which("conda")

@@ -18,6 +18,8 @@ STORAGE_CLASS: Final = "e2e-local"
 POD_REQUESTS: Final = {"requests": {"cpu": "50m"}}
 """Resources for test pods. A pod without a CPU request is starved on a busy machine."""
 DOCKER_SOCKET: Final = Path("/var/run/docker.sock")
+CGROUP_V2: Final = Path("/sys/fs/cgroup/cgroup.controllers")
+"""A file that exists only with cgroup v2."""
 
 
 def engine_name() -> str:
@@ -28,7 +30,7 @@ def engine_name() -> str:
         return name
     if shutil.which("docker") and (os.environ.get("DOCKER_HOST") or DOCKER_SOCKET.exists()):
         return "docker"
-    if os.geteuid() == 0 and shutil.which("apt-get"):
+    if os.geteuid() == 0 and shutil.which("apt-get") and not CGROUP_V2.exists():
         return "offline"
     return "podman" if shutil.which("podman") else "docker"
 
