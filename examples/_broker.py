@@ -21,17 +21,22 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from anvilmq_common.platforms import UnsupportedPlatform, require_posix
 from anvilmq_dashboard.local import serve_if_possible
 
 _START_S = 30.0
 _STOP_S = 20.0
 _POLL_INTERVAL_S = 0.25
-_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_STOP_SIGNALS = [number for number in signal.Signals if number.name in ("SIGINT", "SIGTERM", "SIGHUP")]
 _received_signals: list[int] = []
 
 
 def run_with_broker(main: Callable[[], Coroutine[object, object, None]]) -> None:
     """Run `main` until a signal arrives. Exit with code 1 if the broker stops unexpectedly."""
+    try:
+        require_posix("the broker")
+    except UnsupportedPlatform as error:
+        sys.exit(f"error: {error}")
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # Flush each line even when the output is piped.
     for sig in _STOP_SIGNALS:

@@ -31,6 +31,7 @@ from anvilmq.durations import Duration
 from anvilmq.jobs import Isolation, Registry, check_isolation
 from anvilmq.middleware import Middleware
 from anvilmq.outbox import Relay
+from anvilmq_common.platforms import require_posix
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 if TYPE_CHECKING:
@@ -197,6 +198,7 @@ class Worker:
             self._relays.enter_context(relay.running())
 
     def _create_processes(self, count: int) -> ProcessPool | None:
+        require_posix("process isolation")
         from anvilmq._worker.isolation import loading, messages
         from anvilmq._worker.isolation.pool import ProcessPool
 

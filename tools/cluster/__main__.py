@@ -4,7 +4,6 @@ import argparse
 import os
 import signal
 import sys
-from pathlib import Path
 
 from tools.cluster import demo, images, lifecycle, settings
 from tools.cluster.commands import CommandError
@@ -13,7 +12,7 @@ from tools.cluster.commands import CommandError
 def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Clean up as for Ctrl-C.
     options = _parser().parse_args()
-    os.environ["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"  # For `kubectl anvilmq`.
+    settings.expose_plugin()
     match options.command:
         case "up":
             with lifecycle.locked() as engine:

@@ -21,15 +21,15 @@ _DASHBOARD_PORT: Final = 8780
 _WAIT: Final = "--timeout=5m"
 _INTRODUCTION: Final = """\
 This tour builds AnvilMQ, installs it on a local kind cluster, and shows a schedule, a graph, a failure and the
-dashboard. Preparing the cluster takes about 2 minutes, or up to 10 the first time. The tour takes about 2 more.
+dashboard. Preparing the cluster takes about 3 minutes, or up to 10 the first time. The tour takes about 3 more.
 Your kubeconfig is not read or changed. Press Ctrl-C at any time to stop and clean up.
 """
 _COMMANDS_TO_TRY: Final = (
     "get anvilmq,pods",
-    "describe jobscheduler invoices",
+    "describe jobscheduler hello",
     "anvilmq job list",
     "anvilmq schedule preview nightly-sales",
-    "anvilmq schedule suspend hello",
+    """patch jobscheduler hello --type=merge --patch '{"spec": {"suspend": true}}'""",
     "anvilmq doctor",
 )
 _kubectl: Final = Kubectl(NAMESPACE)
@@ -71,7 +71,8 @@ def _tour(listener: socket.socket) -> None:
         _say("To try kubectl, paste these commands into another terminal. The alias selects the tour's cluster.")
         alias = shlex.quote(shlex.quote(str(settings.ROOT / "scripts" / "kind-kubectl")))
         _indented("\n".join([f"alias kubectl={alias}", *(f"kubectl {text} -n demo" for text in _COMMANDS_TO_TRY)]))
-        _say("To install AnvilMQ on your own cluster, see docs/howto/install-on-kubernetes.md. Press Ctrl-C to stop.")
+        _say("To install AnvilMQ on your own cluster, see docs/howto/install-on-kubernetes.md.")
+        _say("Press Ctrl-C to stop and clean up.")
         raise CommandError(f"the dashboard stopped unexpectedly:\n{process.communicate()[1]}")
 
 
@@ -82,7 +83,7 @@ def _schedule() -> None:
         "examples/kubernetes/hello.yaml, with a local image and a run every 15 seconds."
     )
     _apply((examples.DIRECTORY / "hello.yaml").read_text().replace('"* * * * *"', '"*/15 * * * * *"'))
-    with _waiting("Waiting for the operator to start a broker, and for the first run (about 30 seconds)"):
+    with _waiting("Waiting for the operator to start a broker, and for the first run (under a minute)"):
         _kubectl.wait("--for=condition=RunsHealthy", "jobscheduler/hello", timeout=300)
     _show("get", "jobschedulers")
     job_id = _run("anvilmq", "job", "list", "--state=completed", "--limit=1", "--output=name").strip()
@@ -100,7 +101,7 @@ def _graph() -> None:
     flow_id = _start_now("nightly-sales")
     _say("The approval can be given before the step is reached.")
     _show("anvilmq", "flow", "approve", flow_id, "approve")
-    with _waiting("Waiting for five pods to run (about 20 seconds)"):
+    with _waiting("Waiting for five pods to run (about 30 seconds)"):
         _run("anvilmq", "flow", "watch", flow_id, _WAIT)
     _show("anvilmq", "flow", "steps", flow_id)
 
@@ -110,8 +111,8 @@ def _failure() -> None:
     _say("This monthly export has a mistake. It needs a variable that the manifest does not set.")
     _apply((MANIFESTS / "demo-failure.yaml").read_text())
     job_id = _start_now("invoices")
-    with _waiting("Waiting for both attempts to fail (about 15 seconds)"):
-        _run("anvilmq", "job", "wait", job_id, _WAIT, fails=True)
+    with _waiting("Waiting for both attempts to fail (about 20 seconds)"):
+        _wait_for_failure(job_id)
     _say("To find the cause, list the errors, and then read the job's log.")
     _show("anvilmq", "job", "errors")
     _show("anvilmq", "job", "logs", job_id)
@@ -150,6 +151,14 @@ def _start_now(scheduler: str) -> str:
     return _show("anvilmq", "schedule", "run", scheduler).strip()
 
 
+def _wait_for_failure(job_id: str) -> None:
+    try:
+        _run("anvilmq", "job", "wait", job_id, _WAIT)
+    except CommandError as error:
+        if "BUCKET" not in str(error):
+            raise
+
+
 def _apply(manifest: str, shown: str = "") -> None:
     manifest = manifest.replace("busybox:1.37", images.STOCK)
     _indented(shown or manifest[manifest.index("apiVersion") :])
@@ -164,13 +173,8 @@ def _show(*args: str, stdin: str = "") -> str:
     return output
 
 
-def _run(*args: str, stdin: str = "", fails: bool = False) -> str:
-    try:
-        return run("kubectl", *args, "-n", NAMESPACE, stdin=stdin)
-    except CommandError:
-        if fails:
-            return ""
-        raise
+def _run(*args: str, stdin: str = "") -> str:
+    return run("kubectl", *args, "-n", NAMESPACE, stdin=stdin)
 
 
 @contextmanager

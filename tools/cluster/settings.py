@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -33,6 +34,11 @@ def engine_name() -> str:
     if os.geteuid() == 0 and shutil.which("apt-get") and not CGROUP_V2.exists():
         return "offline"
     return "podman" if shutil.which("podman") else "docker"
+
+
+def expose_plugin() -> None:
+    """Let kubectl find the anvilmq plugin of this virtual environment."""
+    os.environ["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
 
 def environment() -> dict[str, str]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import signal
 import sys
 
+from anvilmq_common.platforms import UnsupportedPlatform, require_posix
+
 
 def main() -> None:
     """Run the broker and exit with its exit code."""
@@ -13,6 +15,7 @@ def main() -> None:
         # There is nothing to clean up yet. The supervisor replaces these handlers when it starts.
         signal.signal(number, lambda *_: sys.exit(1 if is_offline else 0))
     try:
+        require_posix("the broker")
         if is_offline:
             from anvilmq_broker.app import migrate
 
@@ -20,6 +23,8 @@ def main() -> None:
         from anvilmq_broker.app import program
 
         code = program.run()
+    except UnsupportedPlatform as error:
+        sys.exit(f"error: {error}")
     except ModuleNotFoundError as missing:
         from anvilmq_common.install import missing_dependency
 

@@ -17,8 +17,9 @@ from typing import Final
 
 PREFIX: Final = "anvilmq-"
 LOCK_FILE: Final = "held"
-_MAX_SOCKET_PATH: Final = 107
-_RESERVED_PATH_LENGTH: Final = 40
+_MAX_SOCKET_PATH: Final = 103
+"""The limit in bytes on macOS. Linux allows 107."""
+_RESERVED_PATH_LENGTH: Final = 36
 
 
 @contextlib.contextmanager
@@ -28,7 +29,9 @@ def runtime_dir(candidates: list[Path]) -> Iterator[Path]:
     It is created in the first usable candidate, or else in the system's temporary directory. Stale directories in the
     same location are removed first. Raises OSError if it cannot be created.
     """
-    parent = next(filter(_is_usable, candidates), Path(tempfile.gettempdir()))
+    temporary = Path(tempfile.gettempdir())
+    # TMPDIR can be too long for a socket's path, especially below the long default directory of macOS.
+    parent = next(filter(_is_usable, [*candidates, temporary, Path("/tmp")]), temporary)  # noqa: S108
     remove_stale(parent)
     staging = Path(tempfile.mkdtemp(prefix=f".{PREFIX}", dir=parent))
     lock = os.open(staging / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -58,7 +61,7 @@ def remove_stale(parent: Path) -> None:
 
 def _is_usable(candidate: Path) -> bool:
     return (
-        len(str(candidate)) < _MAX_SOCKET_PATH - _RESERVED_PATH_LENGTH
+        len(bytes(candidate)) < _MAX_SOCKET_PATH - _RESERVED_PATH_LENGTH
         and candidate.is_dir()
         and os.access(candidate, os.W_OK | os.X_OK)
     )

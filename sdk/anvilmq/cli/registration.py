@@ -19,6 +19,7 @@ from anvilmq.cli.input import times
 from anvilmq.cli.input.options import option
 from anvilmq.cli.output.messages import describe_error
 from anvilmq.cli.output.printer import Format, Printer
+from anvilmq_common.platforms import UnsupportedPlatform
 
 if TYPE_CHECKING:
     pass
@@ -185,6 +186,9 @@ def run_command(environment: Environment, shared: dict[str, Any], command: Comma
     except exits.UsageError as problem:
         terminal.error(f"error: {problem}")
         return exits.USAGE
+    except UnsupportedPlatform as error:
+        terminal.error(f"error: {error}")
+        return exits.FAILED
     except AnvilError as error:
         terminal.error(f"error: {describe_error(error)}")
         return exits.for_error(error)

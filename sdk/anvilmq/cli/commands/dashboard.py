@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import re
 import signal
@@ -86,8 +87,9 @@ async def dashboard(
         base_path=base_path,
         proxy=TrustedProxy(networks, token_header) if networks else None,
     ) as url:
-        for number in (signal.SIGINT, signal.SIGTERM):
-            asyncio.get_running_loop().add_signal_handler(number, stopped.set)
+        with contextlib.suppress(NotImplementedError):  # On Windows, Ctrl-C cancels this task instead.
+            for number in (signal.SIGINT, signal.SIGTERM):
+                asyncio.get_running_loop().add_signal_handler(number, stopped.set)
         cli.terminal.out(url)
         cli.terminal.flush()
         cli.terminal.note("Open this URL in a browser. Press Ctrl-C to stop.")

@@ -8,6 +8,7 @@ from typing import Annotated
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.input.options import option
+from anvilmq_common.platforms import require_posix
 
 
 async def dev(
@@ -45,6 +46,7 @@ async def dev(
     The broker listens on 127.0.0.1 without authentication. Press Ctrl-C to stop after running jobs finish. Press it
     again to return those jobs to the queue and stop immediately. With --reload, running jobs get two seconds to finish.
     """
+    require_posix("`anvilmq dev`")
     if reload and app is None:
         raise exits.UsageError("--reload", "requires --app, such as --app shop.jobs:app")
     if not all(map(importlib.util.find_spec, ("structlog", "croniter", *(["watchfiles"] if reload else [])))):

@@ -9,6 +9,7 @@ from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.input import files, times, values
 from anvilmq.cli.input.options import argument, option
+from anvilmq_common.platforms import require_posix
 
 if TYPE_CHECKING:
     from anvilmq.app import Anvil
@@ -60,6 +61,7 @@ def exec_command(
     \b
     anvilmq worker exec --queues reports -- ./report.sh --format pdf
     """
+    require_posix("`anvilmq worker exec`")
     from anvilmq.runner.command import CommandHandler
 
     if shutil.which(command[0]) is None:

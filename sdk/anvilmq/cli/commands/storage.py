@@ -13,6 +13,7 @@ from anvilmq.cli.context import Cli
 from anvilmq.cli.input.options import argument, option
 from anvilmq.cli.output.printer import Format, View
 from anvilmq.cli.output.steps import Steps
+from anvilmq_common.platforms import require_posix
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
@@ -104,6 +105,7 @@ def migrate(
         raise exits.UsageError("--to", "must be postgres or libsql")
     if check and to != "postgres":
         raise exits.UsageError("--check", "requires --to postgres")
+    require_posix("`anvilmq admin migrate`")
     try:
         from anvilmq.cli.operations.store_migration import migrate_store
     except ModuleNotFoundError as error:
@@ -184,6 +186,7 @@ async def _with_progress(cli: Cli, admin: Admin, call: Awaitable[T]) -> T:
 def _read_backup(cli: Cli, source: str, data_dir: str | None) -> dict[str, Any]:
     if "" in (source, data_dir):
         raise exits.UsageError("--data-dir" if source else "SOURCE", "must not be empty")
+    require_posix("verifying or restoring a backup")
     try:
         from anvilmq.cli.operations.backup_files import read_backup
     except ModuleNotFoundError as error:

@@ -1,0 +1,1 @@
+"""A directory for PYTHONPATH that simulates macOS or Windows."""
