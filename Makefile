@@ -1,6 +1,10 @@
 # Every target creates .venv from $(PYTHON) and installs the versions in requirements.lock.
 # ARGS is passed to the target's program. JOBS is the number of test processes; use 0 to run tests serially.
 
+ifeq ($(OS),Windows_NT)
+$(error these targets do not run on Windows; run them in WSL, which `wsl --install` sets up)
+endif
+
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 MAKEFLAGS += --no-print-directory
@@ -14,7 +18,8 @@ UV := VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(BIN)/uv
 
 JOBS ?= auto
 PYTEST := $(BIN)/pytest --numprocesses=$(JOBS) --maxprocesses=8 --dist=worksteal --durations=10
-CLUSTER := PYTHONSAFEPATH= $(BIN)/python -m tools.cluster
+APT_INSTALL := apt-get install -o DPkg::Lock::Timeout=600 -y -qq
+CLUSTER := PYTHONSAFEPATH= exec $(BIN)/python -m tools.cluster
 TYPED := $(wildcard operator broker dashboard sdk common proto scripts tools bench examples)
 
 export PYTHONSAFEPATH := 1
@@ -75,7 +80,7 @@ postgres-versions: ## Run e2e-postgres on PostgreSQL 16 and 17 (CI tests 18)
 .PHONY: e2e-failover failovers
 e2e-failover: $(STAMP) ## Test replicas on PostgreSQL under faults, in a private network namespace (needs root)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
-	@command -v ip >/dev/null || { apt-get update -qq && apt-get install -y -qq iproute2 >/dev/null; }
+	@command -v ip >/dev/null || { apt-get update -qq && $(APT_INSTALL) iproute2 >/dev/null; }
 	@env -u http_proxy -u https_proxy -u HTTP_PROXY -u HTTPS_PROXY \
 		unshare --net sh -c 'ip link set lo up && exec "$$@"' sh $(PYTEST) tests/e2e/failover $(ARGS)
 
@@ -142,6 +147,11 @@ upgrade-first-release: ## Upgrade the chart from 0c682d2 under load (e2e-cluster
 e2e-images: $(STAMP) ## Build, run and push the images (needs a container engine, as e2e-cluster does)
 	@$(BIN)/pytest tests/e2e/images $(ARGS)
 
+# The arm64 test needs PyPI and no engine. A private engine has no route to PyPI.
+.PHONY: e2e-docker
+e2e-docker: $(STAMP) ## Run the image tests on your Docker engine, or as root on one from Debian's packages (not in CI)
+	@$(CLUSTER) with-docker $(BIN)/pytest tests/e2e/images -k "not arm64_wheel" $(ARGS)
+
 .PHONY: e2e-argocd
 e2e-argocd: $(STAMP) ## Run only the Argo CD tests of e2e-cluster
 	@$(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/argocd $(ARGS)"
@@ -149,7 +159,7 @@ e2e-argocd: $(STAMP) ## Run only the Argo CD tests of e2e-cluster
 images: $(STAMP) ## Build the image and save it as an archive (ARGS=--help)
 	@$(CLUSTER) images $(ARGS)
 
-demo: $(STAMP) ## Run a graph, a schedule and a worker on a kind cluster until Ctrl-C
+demo: cluster-prerequisites $(STAMP) ## Take a guided tour on a local kind cluster (needs Docker or Podman)
 	@$(CLUSTER) demo
 
 cluster: $(STAMP) ## Create or update a kind cluster with the chart installed (ARGS=down deletes it)
@@ -166,6 +176,10 @@ release-cluster: $(STAMP) ## Install the artifacts in dist/ on a kind cluster, a
 
 workflows: $(STAMP) ## Check the GitHub Actions workflows with actionlint (installed with micromamba)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.actionlint
+
+.PHONY: cluster-prerequisites
+cluster-prerequisites: $(BIN)/python
+	@PYTHONSAFEPATH= $(BIN)/python -m tools.cluster.prerequisites
 
 proto: $(STAMP) ## Generate Python code from the .proto files
 	@$(BIN)/python scripts/proto.py
@@ -201,7 +215,7 @@ $(BIN)/python:
 		|| { echo "error: '$(PYTHON)' is not Python 3.11 or newer; select another interpreter: make PYTHON=python3.12" >&2; exit 1; }
 	@if command -v uv >/dev/null; then exec "$(PYTHON)" -m venv --without-pip $(VENV); fi; \
 	if ! "$(PYTHON)" -c 'import ensurepip' 2>/dev/null && [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
-		echo "installing python3-venv" && apt-get update -qq && apt-get install -y -qq python3-venv >/dev/null; fi; \
+		echo "installing python3-venv" && apt-get update -qq && $(APT_INSTALL) python3-venv >/dev/null; fi; \
 	"$(PYTHON)" -c 'import ensurepip' 2>/dev/null || { \
 		echo "error: '$(PYTHON)' cannot create virtual environments; remedy: apt-get install python3-venv" >&2; exit 1; }; \
 	"$(PYTHON)" -m venv $(VENV) || { rm -rf $(VENV); exit 1; }

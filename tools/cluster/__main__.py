@@ -3,9 +3,10 @@
 import argparse
 import os
 import signal
+import subprocess
 import sys
 
-from tools.cluster import demo, images, lifecycle, settings
+from tools.cluster import demo, docker, images, lifecycle, settings
 from tools.cluster.commands import CommandError
 
 
@@ -25,6 +26,9 @@ def main() -> None:
         case "run":
             with lifecycle.connected():
                 os.execvpe(options.program, [options.program, *options.args], settings.environment())  # noqa: S606
+        case "with-docker":
+            with docker.engine() as environment:
+                sys.exit(subprocess.call([options.program, *options.args], env=environment))
         case "images":
             _build_images(options)
 
@@ -45,9 +49,13 @@ def _parser() -> argparse.ArgumentParser:
     commands.add_parser("up", help="create or update the cluster and leave it running")
     commands.add_parser("down", help="delete the cluster")
     commands.add_parser("demo", help="take a guided tour of a schedule, a graph, a failure and the dashboard")
-    run = commands.add_parser("run", help="run a program, such as kubectl or helm, with access to the cluster")
-    run.add_argument("program")
-    run.add_argument("args", nargs=argparse.REMAINDER)
+    for name, description in (
+        ("run", "run a program, such as kubectl or helm, with access to the cluster"),
+        ("with-docker", "run a program with your Docker engine, or with a private one if you have none"),
+    ):
+        run = commands.add_parser(name, help=description)
+        run.add_argument("program")
+        run.add_argument("args", nargs=argparse.REMAINDER)
     build = commands.add_parser("images", help="build the image and save it as build/images/anvilmq.tar")
     build.add_argument("--context-only", action="store_true", help="only copy the build context to build/images")
     return parser
@@ -59,4 +67,4 @@ if __name__ == "__main__":
     except (CommandError, OSError) as error:
         sys.exit(f"error: {error}")
     except KeyboardInterrupt:
-        sys.exit("Interrupted. To delete a partly created cluster, run: make cluster ARGS=down")
+        sys.exit("Interrupted")

@@ -1,6 +1,7 @@
 """Run external commands and report progress."""
 
 import collections
+import fcntl
 import re
 import shlex
 import subprocess
@@ -87,6 +88,19 @@ def run_with_steps(
             raise
     if process.returncode:
         raise CommandError(f"{shlex.join(command)} failed:\n{''.join(last_lines)}")
+
+
+@contextmanager
+def exclusive(path: Path, subject: str) -> Iterator[None]:
+    """Hold a lock file, and report if another process has it."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            progress(f"Waiting for another process that is using {subject}")
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def progress(message: str) -> None:

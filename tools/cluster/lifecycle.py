@@ -1,6 +1,5 @@
 """Create, update and delete the cluster."""
 
-import fcntl
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -8,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from tools.cluster import chart, images, packages, prerequisites, settings
-from tools.cluster.commands import CommandError, progress, reporting_activity
+from tools.cluster.commands import CommandError, exclusive, progress, reporting_activity
 from tools.cluster.engine import MANIFESTS, Engine
 from tools.cluster.kubectl import Kubectl
 from tools.cluster.offline import OfflineEngine
@@ -27,13 +26,7 @@ def locked() -> Iterator[Engine]:
     """Wait for exclusive use of the cluster, and install the required programs."""
     prerequisites.check()
     engine = select_engine()
-    settings.CACHE.mkdir(parents=True, exist_ok=True)
-    with (settings.CACHE / "lock").open("w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            progress("Waiting for another process that is using the cluster")
-            fcntl.flock(lock, fcntl.LOCK_EX)
+    with exclusive(settings.CACHE / "lock", "the cluster"):
         with reporting_activity():
             engine.install()
             packages.install_clients()

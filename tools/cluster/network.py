@@ -1,4 +1,4 @@
-"""The network namespace of the offline container engine. It has no route to the host or to any other network."""
+"""Network namespaces for private container engines. They have no route to the host or to any other network."""
 
 import ctypes
 import os
@@ -10,35 +10,46 @@ from typing import Final
 from tools.cluster import settings
 from tools.cluster.commands import run
 
-_NAMESPACE: Final = Path("/run/netns") / settings.CLUSTER_NAME
+_DIRECTORY: Final = Path("/run/netns")
 _CLONE_NEWNET: Final = 0x40000000
 
 
-def create() -> None:
+def create(name: str = settings.CLUSTER_NAME) -> None:
     """Create the namespace unless it exists."""
-    if not _NAMESPACE.exists():
-        run("ip", "netns", "add", _NAMESPACE.name)
-    run("ip", "-netns", _NAMESPACE.name, "link", "set", "lo", "up")
+    if not (_DIRECTORY / name).exists():
+        run("ip", "netns", "add", name)
+    run("ip", "-netns", name, "link", "set", "lo", "up")
 
 
-def delete() -> None:
+def delete(name: str = settings.CLUSTER_NAME) -> None:
     """Delete the namespace if it exists."""
-    if _NAMESPACE.exists():
-        run("ip", "netns", "delete", _NAMESPACE.name)
+    if (_DIRECTORY / name).exists():
+        run("ip", "netns", "delete", name)
 
 
 @contextmanager
-def entered() -> Iterator[None]:
+def entered(name: str = settings.CLUSTER_NAME) -> Iterator[None]:
     """Move this thread into the namespace. New threads and subprocesses inherit it.
 
     `ip netns exec` is not an alternative, because it hides the cgroup mounts that containers need.
     """
-    with Path("/proc/thread-self/ns/net").open("rb") as original, _NAMESPACE.open("rb") as isolated:
+    with Path("/proc/thread-self/ns/net").open("rb") as original, (_DIRECTORY / name).open("rb") as isolated:
         _setns(isolated.fileno())
         try:
             yield
         finally:
             _setns(original.fileno())
+
+
+@contextmanager
+def temporary(name: str) -> Iterator[None]:
+    """Create a namespace and move this thread into it. Delete the namespace on exit."""
+    create(name)
+    try:
+        with entered(name):
+            yield
+    finally:
+        delete(name)
 
 
 def _setns(descriptor: int) -> None:

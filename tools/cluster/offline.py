@@ -16,8 +16,8 @@ from tools.cluster.kubectl import Kubectl
 _HOME: Final = settings.CACHE / "podman"
 _NODE_FILES: Final = Path(__file__).with_name("node")
 _VERSION: Final = packages.KUBERNETES_VERSION
-_DEBIAN_RELEASE: Final = "trixie"
-_PYTHON_DEBIAN_PACKAGES: Final = "python3-venv,ca-certificates,libstdc++6"  # grpcio links against libstdc++.
+DEBIAN_RELEASE: Final = "trixie"
+PYTHON_DEBIAN_PACKAGES: Final = "python3-venv,ca-certificates,libstdc++6"  # grpcio links against libstdc++.
 _NODE_DEBIAN_PACKAGES: Final = (
     "containerd,runc,containernetworking-plugins,iptables,nftables,iproute2,conntrack,mount,etcd-server,tini,tzdata"
 )
@@ -42,7 +42,7 @@ class OfflineEngine(Engine):
             raise CommandError("the offline engine requires root; set CLUSTER_ENGINE to docker or podman")
         super().__init__("podman")
         sources = [path.read_text() for path in sorted(_NODE_FILES.iterdir())]
-        version = _digest(*sources, _DEBIAN_RELEASE, _NODE_DEBIAN_PACKAGES, *_NODE_CONDA_PACKAGES)
+        version = _digest(*sources, DEBIAN_RELEASE, _NODE_DEBIAN_PACKAGES, *_NODE_CONDA_PACKAGES)
         self._node_image = f"localhost/anvilmq-node:{version}"
         self._system_images = _HOME / f"system-images-{version}.tar"
 
@@ -66,7 +66,7 @@ class OfflineEngine(Engine):
             (_HOME / name).write_text(Template((MANIFESTS / name).read_text()).substitute(home=_HOME))
 
     def base_image(self) -> str:
-        return self._debian_image(_PYTHON_DEBIAN_PACKAGES)
+        return self._debian_image(PYTHON_DEBIAN_PACKAGES)
 
     def build_flags(self) -> list[str]:
         # Builds download Python packages, so they use the host's network, name servers and root certificates.
@@ -124,14 +124,19 @@ class OfflineEngine(Engine):
         progress("Starting the node")
 
     def _debian_image(self, include: str) -> str:
-        base = f"localhost/debian:{_DEBIAN_RELEASE}-{_digest(include)}"
+        base = f"localhost/debian:{DEBIAN_RELEASE}-{_digest(include)}"
         if not self("images", "--quiet", base).strip():
             progress(f"Assembling a Debian base image with {include}")
             with tempfile.TemporaryDirectory(dir=_HOME) as directory:
                 archive = Path(directory, "debian.tar")
-                run("mmdebstrap", "--variant=essential", f"--include={include}", _DEBIAN_RELEASE, archive)
+                assemble_debian(include, archive)
                 self("import", archive, base)
         return base
+
+
+def assemble_debian(include: str, archive: Path) -> None:
+    """Write a minimal Debian file system, with these comma-separated packages, to a tar archive."""
+    run("mmdebstrap", "--variant=essential", f"--include={include}", DEBIAN_RELEASE, archive)
 
 
 def _digest(*parts: str) -> str:

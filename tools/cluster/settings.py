@@ -29,11 +29,16 @@ def engine_name() -> str:
         if name not in ("docker", "podman", "offline"):
             raise SystemExit(f"error: CLUSTER_ENGINE must be docker, podman or offline, got {name!r}")
         return name
-    if shutil.which("docker") and (os.environ.get("DOCKER_HOST") or DOCKER_SOCKET.exists()):
+    if has_docker():
         return "docker"
     if os.geteuid() == 0 and shutil.which("apt-get") and not CGROUP_V2.exists():
         return "offline"
     return "podman" if shutil.which("podman") else "docker"
+
+
+def has_docker() -> bool:
+    """Return whether Docker is installed and has a socket to connect to."""
+    return bool(shutil.which("docker") and (os.environ.get("DOCKER_HOST") or DOCKER_SOCKET.exists()))
 
 
 def expose_plugin() -> None:

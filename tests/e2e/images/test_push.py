@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.images import registry
-from tools.cluster import settings
 from tools.cluster.commands import CommandError, run
 
 SEPARATE_IMAGES = ("operator", "broker", "worker")
@@ -40,14 +39,19 @@ def environment(engine, host, tmp_path):
 def base(engine, host, environment, tmp_path):
     """Provide a base image for both architectures.
 
-    The offline engine has no emulator, so its foreign image contains native programs and differs only in its metadata.
+    The foreign image contains native programs and differs only in its metadata, so the test needs no emulator.
     """
-    if settings.engine_name() != "offline":
-        return engine.base_image()
     name, index, foreign = f"{host}/python", "localhost/python-index", f"{host}/foreign"
     container = engine("create", "--network=none", engine.base_image(), "true").strip()
     engine("export", "--output", tmp_path / "base.tar", container)
     engine("rm", container)
+    if engine.program == "docker":
+        engine("import", f"--platform=linux/{FOREIGN}", tmp_path / "base.tar", foreign)
+        engine("tag", engine.base_image(), native := f"{host}/native")
+        for variant in (native, foreign):
+            engine("push", variant)
+        engine("buildx", "imagetools", "create", "--tag", name, native, foreign)
+        return name
     engine("import", f"--arch={FOREIGN}", tmp_path / "base.tar", foreign)
     engine("manifest", "create", index, f"containers-storage:{engine.base_image()}", f"containers-storage:{foreign}")
     try:

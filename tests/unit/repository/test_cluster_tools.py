@@ -22,6 +22,8 @@ def test_build_context_contains_every_package_in_the_wheel(tmp_path):
         ("docker podman apt-get", 1000, "", "podman"),
         ("docker apt-get", 1000, "", "docker"),
         ("docker podman apt-get", 0, "", "offline"),
+        ("podman apt-get cgroup.controllers", 0, "", "podman"),
+        ("apt-get cgroup.controllers", 0, "", "docker"),
         ("podman", 0, "", "podman"),
         ("podman apt-get", 0, "podman", "podman"),
     ],
@@ -33,6 +35,7 @@ def test_engine_selection(files, uid, override, expected, tmp_path, monkeypatch)
     monkeypatch.setenv("CLUSTER_ENGINE", override)
     monkeypatch.delenv("DOCKER_HOST", raising=False)
     monkeypatch.setattr(settings, "DOCKER_SOCKET", tmp_path / "docker.sock")
+    monkeypatch.setattr(settings, "CGROUP_V2", tmp_path / "cgroup.controllers")
     monkeypatch.setattr(os, "geteuid", lambda: uid)
     assert settings.engine_name() == expected
 

@@ -1,0 +1,176 @@
+"""Provide a real Docker engine for the image tests: the user's own, or a private one from Debian's packages.
+
+The private engine runs in a network namespace without an external route. Its `python:3.13-slim` is assembled from
+Debian's packages, and its builds take the locked wheels from a server on the engine's bridge.
+"""
+
+import hashlib
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from tools.cluster import network, offline, packages, prerequisites, settings
+from tools.cluster.commands import CommandError, exclusive, progress, reporting_activity, run
+from tools.cluster.engine import Engine
+
+_HOME: Final = settings.CACHE / "docker"
+_NAMESPACE: Final = "anvilmq-docker"
+_PACKAGES: Final = "docker.io,docker-cli,docker-buildx,docker-registry"
+_PROGRAMS: Final = (
+    *("sbin/dockerd", "sbin/docker-proxy", "bin/docker", "bin/docker-init", "bin/docker-registry"),
+    *("bin/containerd", "bin/containerd-shim-runc-v2"),
+)
+"""Programs that also run on Debian 12. The packaged runc does not, so the host provides that."""
+_BRIDGE: Final = "172.17.0.1"
+_WHEELS_PORT: Final = 8000
+_START_TIMEOUT_S: Final = 120
+_BASE_DOCKERFILE: Final = f"""
+FROM anvilmq-debian
+RUN mkdir /etc/uv \\
+ && printf '[global]\\nno-index = true\\nfind-links = %s\\ntrusted-host = {_BRIDGE}\\n' "$WHEELS" > /etc/pip.conf \\
+ && printf 'no-index = true\\nfind-links = ["%s"]\\n' "$WHEELS" > /etc/uv/uv.toml
+""".replace("$WHEELS", f"http://{_BRIDGE}:{_WHEELS_PORT}/")
+
+
+@contextmanager
+def engine() -> Iterator[dict[str, str]]:
+    """Yield the environment for programs that use the engine. They must be started from this thread."""
+    if _has_own_engine():
+        if prerequisites.engine_program("docker") != "docker":
+            raise CommandError("the docker command runs Podman; to test with Podman, run `make e2e-images`")
+        progress(f"Using your Docker engine, version {_version(settings.environment())}")
+        yield settings.environment() | {"CLUSTER_ENGINE": "docker"}
+        return
+    if os.geteuid() != 0 or not shutil.which("apt-get"):
+        raise CommandError("no Docker engine was found; start one, or run this as root on Debian to use a private one")
+    with exclusive(_HOME / "lock", "the private Docker engine"):
+        with reporting_activity():
+            packages.install_clients()  # The tests would otherwise try this where there is no network.
+            _unpack()
+            wheels = _download_wheels()
+        with _private_engine(wheels) as environment:
+            yield environment
+
+
+def _has_own_engine() -> bool:
+    # Docker Desktop and Colima select their socket with a context.
+    return settings.has_docker() or bool(shutil.which("docker") and run("docker", "context", "show") != "default\n")
+
+
+def _version(environment: dict[str, str]) -> str:
+    return run("docker", "version", "--format={{.Server.Version}}", env=environment).strip()
+
+
+def _unpack() -> None:
+    if missing := [name for name in ("mmdebstrap", "runc", "iptables", "ip") if not shutil.which(name)]:
+        packages.install_from_debian(*("iproute2" if name == "ip" else name for name in missing))
+    stamp, root = _HOME / "unpacked", _HOME / "root"
+    if stamp.exists():
+        return
+    progress("Unpacking Docker and a base image from Debian's packages (about 2 minutes)")
+    for directory in (root, _HOME / "bin"):
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir()
+    run("mmdebstrap", "--variant=extract", f"--include={_PACKAGES}", offline.DEBIAN_RELEASE, root)
+    for program in _PROGRAMS:
+        (_HOME / "bin" / Path(program).name).symlink_to(root / "usr" / program)
+    offline.assemble_debian(offline.PYTHON_DEBIAN_PACKAGES, _HOME / "debian.tar")
+    stamp.touch()
+
+
+def _download_wheels() -> Path:
+    """Download the wheels that the images and the example worker need, unless the lock files are unchanged."""
+    locks = [settings.ROOT / name for name in ("requirements.lock", "images/build-requirements.lock")]
+    wheels = _HOME / f"wheels-{hashlib.sha256(b''.join(map(Path.read_bytes, locks))).hexdigest()[:12]}"
+    if not wheels.exists():
+        progress("Downloading the locked wheels")
+        uv = Path(sys.executable).with_name("uv")
+        sources = ("pyproject.toml", "examples/worker/requirements.txt", locks[1], "-")
+        flags = ("--all-extras", f"--constraints={locks[0]}", "--python-version=3.13", "--no-annotate")
+        with tempfile.TemporaryDirectory(dir=_HOME) as directory:
+            pins = Path(directory, "requirements.txt")
+            pins.write_text(run(uv, "pip", "compile", *sources, *flags, stdin="hatchling"))
+            download = ("download", "--no-deps", "--only-binary=:all:", "--python-version=3.13", "--requirement", pins)
+            run(uv, "tool", "run", f"--python={sys.executable}", "pip", *download, "--dest", f"{directory}/wheels")
+            Path(directory, "wheels").rename(wheels)
+    return wheels
+
+
+@contextmanager
+def _private_engine(wheels: Path) -> Iterator[dict[str, str]]:
+    with tempfile.TemporaryDirectory(prefix="anvilmq-docker-", dir="/run") as name, network.temporary(_NAMESPACE):
+        directory = Path(name)
+        environment = _configure(directory)
+        progress("Starting a private Docker engine")
+        with _background("dockerd", "--config-file", directory / "daemon.json", env=environment) as daemon:
+            progress(f"Using Docker {_wait_for_version(daemon, environment)}")
+            server = ("-m", "http.server", f"--bind={_BRIDGE}", f"--directory={wheels}", str(_WHEELS_PORT))
+            with _background(sys.executable, *server, env=environment):
+                if not run("docker", "images", "--quiet", "anvilmq-debian", env=environment):
+                    run("docker", "import", _HOME / "debian.tar", "anvilmq-debian", env=environment)
+                base = Engine("docker").base_image()
+                run("docker", "build", f"--tag={base}", "-", stdin=_BASE_DOCKERFILE, env=environment)
+                yield environment
+
+
+def _configure(directory: Path) -> dict[str, str]:
+    """Write the settings of the engine and its client, and return the environment that selects them."""
+    address = f"unix://{directory}/docker.sock"
+    daemon = {
+        "hosts": [address],
+        "data-root": str(_HOME / "data"),
+        "exec-root": str(directory / "exec"),
+        "pidfile": str(directory / "docker.pid"),
+        "containerd-namespace": _NAMESPACE,
+        "storage-driver": "overlay2",
+        "bip": f"{_BRIDGE}/24",
+        "iptables": False,
+        "ip-masq": False,
+        # Docker's higher default requires CAP_SYS_RESOURCE.
+        "default-ulimits": {"nofile": {"Name": "nofile", "Soft": 20_000, "Hard": 20_000}},
+    }
+    (directory / "daemon.json").write_text(json.dumps(daemon))
+    client = {"cliPluginsExtraDirs": [str(_HOME / "root/usr/libexec/docker/cli-plugins")]}
+    (directory / "config.json").write_text(json.dumps(client))
+    inherited = {
+        name: value
+        for name, value in settings.environment().items()
+        if not name.lower().endswith("_proxy") and not name.startswith(("DOCKER_", "BUILDX_"))
+    }
+    path = f"{_HOME / 'bin'}{os.pathsep}{inherited['PATH']}"
+    return inherited | {
+        "PATH": path,
+        "DOCKER_HOST": address,
+        "DOCKER_CONFIG": str(directory),
+        "CLUSTER_ENGINE": "docker",
+    }
+
+
+def _wait_for_version(daemon: subprocess.Popen[bytes], environment: dict[str, str]) -> str:
+    deadline = time.monotonic() + _START_TIMEOUT_S
+    while daemon.poll() is None and time.monotonic() < deadline:
+        try:
+            return _version(environment)
+        except CommandError:
+            time.sleep(0.5)
+    raise CommandError(f"Docker did not start:\n{(_HOME / 'dockerd.log').read_text()[-4000:]}")
+
+
+@contextmanager
+def _background(*command: str | Path, env: dict[str, str]) -> Iterator[subprocess.Popen[bytes]]:
+    with (
+        (_HOME / f"{Path(command[0]).name}.log").open("wb") as log,
+        subprocess.Popen(command, env=env, stdout=log, stderr=log, start_new_session=True) as process,
+    ):
+        try:
+            yield process
+        finally:
+            process.terminate()
