@@ -82,7 +82,7 @@ def http_command(
     header: Annotated[
         list[str] | None,
         option(
-            "-H --header 'NAME: VALUE'",
+            "-H --header NAME:VALUE",
             "Additional request header. Use @FILE to read one header per line. Can be repeated.",
         ),
     ] = None,

@@ -7,7 +7,7 @@ import pytest
 import typer
 
 from anvilmq.cli.main import build_app
-from scripts.cli_reference import commands
+from scripts.cli_reference import commands, is_argument
 
 SHARED = {"--url", "--token-file", "--ca-file", "--client-cert-file", "--client-key-file", "--timeout", "--quiet"}
 WITHOUT_DATA = {"admin maintenance", "dashboard", "dev", "worker run", "worker exec", "worker http", "import cronjobs"}
@@ -57,6 +57,13 @@ def test_every_command_and_option_is_documented(words):
     options = {max(parameter.opts, key=len) for parameter in command.params}
     assert options & SHARED == ({"--quiet"} if words in WITHOUT_BROKER else SHARED)
     assert ("--output" in options) == (words not in WITHOUT_DATA)
+
+
+@pytest.mark.parametrize("words", COMMANDS)
+def test_option_names_are_unique_and_start_with_a_hyphen(words):
+    names = [name for parameter in COMMANDS[words].params if not is_argument(parameter) for name in parameter.opts]
+    assert len(names) == len(set(names))
+    assert [name for name in names if not name.startswith("-")] == []
 
 
 @pytest.mark.parametrize("words", [("--url", "b:1", "dev"), ("dev", "--url", "b:1"), ("-o", "json", "dev")])
