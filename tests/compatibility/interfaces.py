@@ -76,7 +76,7 @@ def _members(path, cls):
     for name in names:
         if name in SPECIAL_METHODS or not name.startswith("_"):
             member = getattr(cls, name, None)
-            yield from _describe(f"{path}.{name}", member if inspect.isroutine(member) else None)
+            yield from _describe(f"{path}.{name}", member if inspect.isroutine(member) and callable(member) else None)
 
 
 def _signature(path, function):

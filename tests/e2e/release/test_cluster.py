@@ -39,7 +39,7 @@ def uninstall():
     kubectl = Kubectl("default")
     kubectl("delete", "--filename=crds", "--ignore-not-found")
     run("helm", "uninstall", chart.RELEASE, f"--namespace={chart.NAMESPACE}", "--ignore-not-found")
-    kubectl("delete", f"--filename={release.MANIFEST}", "--ignore-not-found")
+    Kubectl()("delete", f"--filename={release.MANIFEST}", "--ignore-not-found")
     kubectl("delete", "pods,pvc,secrets", "--all")
 
 
