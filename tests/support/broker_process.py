@@ -108,7 +108,10 @@ class BrokerProcess:
         """Return whether /readyz succeeds."""
         try:
             self.get("/readyz")
-        except (OSError, urllib.error.URLError):
+        except urllib.error.HTTPError as error:
+            error.close()
+            return False
+        except OSError:
             return False
         return True
 

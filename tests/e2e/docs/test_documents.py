@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -102,7 +103,9 @@ def _wait_ready(http: str) -> None:
         try:
             urllib.request.urlopen(f"http://{http}/readyz", timeout=1).close()
             return
-        except OSError:
+        except OSError as error:
+            if isinstance(error, urllib.error.HTTPError):
+                error.close()
             assert time.monotonic() < end, "the broker is not ready"
             time.sleep(0.05)
 
