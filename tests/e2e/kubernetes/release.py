@@ -1,18 +1,24 @@
-"""Extract the last release from the Git history and build its images with its own Dockerfiles."""
+"""Extract a release from the Git history and build its images with its own Dockerfiles.
 
+ANVILMQ_TEST_RELEASE selects the release. The default is the last one.
+"""
+
+import os
 import sys
 import tempfile
 from pathlib import Path
 
 from tools.cluster.commands import progress, run
 
-COMMIT = "0c682d2"
+FIRST, LAST = "0c682d2", "88a466e"
+COMMIT = os.environ.get("ANVILMQ_TEST_RELEASE", LAST)
 TAG = "0.1.0"
+"""The chart version and default image tag of both releases."""
 NAMES = ("operator", "broker", "worker")
 
 
-def reference(image):
-    return f"e2e.local/anvilmq-{image}:{COMMIT}"
+def reference(name):
+    return f"e2e.local/anvilmq-{name}:{COMMIT}"
 
 
 def default_name(image, tag=TAG):
@@ -32,11 +38,12 @@ def build_images(engine):
     missing = [name for name in NAMES if not engine("images", "--quiet", reference(name))]
     if not missing:
         return
-    progress("Building the images of the last release")
+    progress(f"Building the images of release {COMMIT}")
     with tempfile.TemporaryDirectory() as directory:
         checkout = Path(directory)
         extract(checkout)
-        run(sys.executable, checkout / "scripts" / "images.py", "--context-only")
+        if COMMIT == FIRST:
+            run(sys.executable, checkout / "scripts" / "images.py", "--context-only")
         for name in missing:
-            dockerfile, context = checkout / "images" / name / "Dockerfile", checkout / "build" / "images" / name
-            engine.build("--tag", reference(name), "--file", dockerfile, context)
+            context = checkout / "build" / "images" / name if COMMIT == FIRST else checkout
+            engine.build("--tag", reference(name), "--file", checkout / "images" / name / "Dockerfile", context)

@@ -1,4 +1,4 @@
-"""Upgrade the last release's chart, CRDs and images to the working tree while producers and a worker are running.
+"""Upgrade a release's chart, CRDs and images to the working tree while producers and a worker are running.
 
 The images are loaded onto the node under the chart's default names, and the worker keeps the released SDK.
 """
@@ -6,8 +6,9 @@ The images are loaded onto the node under the chart's default names, and the wor
 import json
 
 import pytest
+import yaml
 
-from tests.e2e.kubernetes import load, release, resources
+from tests.e2e.kubernetes import load, pools, release, resources
 from tests.e2e.kubernetes.resources import BINDING, BROKER, CLAIM, POD, STATEFULSET
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import chart, examples, images, lifecycle, settings
@@ -17,16 +18,9 @@ from tools.cluster.kubectl import Kubectl
 pytestmark = [pytest.mark.deployed, pytest.mark.exclusive]
 
 HELM_FLAGS = (f"--namespace={chart.NAMESPACE}", "--wait")
+QUEUE = "queues.anvilmq.io/ticks"
 UNSERVED_JOB = {"queue": "unserved", "name": "step"}
-LATE_WORKER = """
-from anvilmq import Anvil, Job
-
-app = Anvil()
-
-@app.job(queue="unserved")
-async def step(job: Job, args: None) -> None:
-    pass
-"""
+NEW_TAG = yaml.safe_load((chart.DIRECTORY / "Chart.yaml").read_text(encoding="utf-8"))["appVersion"]
 
 
 @pytest.fixture(scope="session")
@@ -46,9 +40,19 @@ def released_chart(cluster, checkout):
     engine = lifecycle.select_engine()
     for name in release.NAMES:
         engine("tag", release.reference(name), release.default_name(name))
-        engine("tag", images.IMAGE, release.default_name(name, images.UPGRADE_TAG))
-    tags = (release.TAG, images.UPGRADE_TAG)
-    engine.load_into_node(*(release.default_name(name, tag) for name in release.NAMES for tag in tags))
+    engine.load_into_node(*map(release.default_name, release.NAMES))
+    for name in ("operator", "broker"):
+        # The node already has the new image, and naming it there is much faster than loading it again.
+        tag = (
+            "ctr",
+            "--namespace=k8s.io",
+            "images",
+            "tag",
+            "--force",
+            images.IMAGE,
+            release.default_name(name, NEW_TAG),
+        )
+        engine("exec", f"{settings.CLUSTER_NAME}-control-plane", *tag)
     try:
         # The operator must still be running to remove finalizers.
         cluster("delete", "flowruns", "--all", "--all-namespaces")
@@ -78,7 +82,7 @@ def identities(kubectl):
 
 
 @pytest.mark.timeout(900)
-def test_upgrade_from_the_last_release_loses_nothing(released_chart, kubectl):
+def test_plain_helm_upgrade_loses_nothing(released_chart, kubectl):
     code, worker = examples.worker(load.CODE.read_text(encoding="utf-8"))
     worker["spec"]["template"]["spec"]["containers"][0]["image"] = release.default_name("worker")
     scheduler = resources.scheduler(
@@ -90,28 +94,32 @@ def test_upgrade_from_the_last_release_loses_nothing(released_chart, kubectl):
     kubectl.wait("--for=jsonpath={.status.flowId}", "flowrun/example")
     kubectl.wait_for_rollout(examples.WORKER)
     assert kubectl.get(POD)["spec"]["containers"][0]["image"] == f"anvilmq/broker:{release.TAG}"
-    assert not kubectl.exists("crd/queues.anvilmq.io")
+    assert not kubectl.exists("crd/workerpools.anvilmq.io")
+    queue = resources.queue("ticks", paused=True)
+    if release.COMMIT != release.FIRST:  # The first release has no Queue resource.
+        kubectl.apply(queue)
+        kubectl.wait("--for=condition=Ready", QUEUE)
     before = identities(kubectl)
     wait_until(lambda: ticks(kubectl), "the scheduler fires")
     first_tick = ticks(kubectl)[0]
 
     with load.under_load(kubectl, "release"):
-        tags = f"--set=image.tag={images.UPGRADE_TAG},brokerImage.tag={images.UPGRADE_TAG}"
-        run("helm", "upgrade", chart.RELEASE, chart.DIRECTORY, "--reset-then-reuse-values", tags, *HELM_FLAGS)
-        kubectl.wait(f"--for=jsonpath={{.status.image}}=anvilmq/broker:{images.UPGRADE_TAG}", BROKER)
+        run("helm", "upgrade", chart.RELEASE, chart.DIRECTORY, *HELM_FLAGS)
+        kubectl.wait(f"--for=jsonpath={{.status.image}}=anvilmq/broker:{NEW_TAG}", BROKER)
         kubectl.wait_for_rollout(STATEFULSET)
 
     (operator_pod,) = Kubectl(chart.NAMESPACE).list("pods", chart.OPERATOR_SELECTOR)
     for name, pod in {"operator": operator_pod, "broker": kubectl.get(POD)}.items():
         (container,) = pod["spec"]["containers"]
-        assert (container["image"], container["imagePullPolicy"]) == (f"anvilmq/{name}:{images.UPGRADE_TAG}", "Never")
+        assert (container["image"], container["imagePullPolicy"]) == (f"anvilmq/{name}:{NEW_TAG}", "Never")
 
     count = len(ticks(kubectl))
     wait_until(lambda: len(ticks(kubectl)) > count, "the scheduler fires after the upgrade")
     fired = ticks(kubectl)
     assert fired == list(range(first_tick, fired[-1] + 1, 2000))
 
-    kubectl.apply(resources.queue(), *examples.worker(LATE_WORKER, "unserved"))
+    # A pool finishes the old flow, which shows that the upgrade installed the new CRD and permissions.
+    kubectl.apply(queue, pools.pool("unserved", handlers=[pools.pod_handler("step", pools.container("true"))]))
     kubectl.wait("--for=condition=Succeeded", "flowrun/example")
-    kubectl.wait("--for=condition=Ready", BROKER, "jobscheduler/example", "queues.anvilmq.io/example")
+    kubectl.wait("--for=condition=Ready", BROKER, "jobscheduler/example", QUEUE)
     assert identities(kubectl) == before
