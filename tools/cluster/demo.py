@@ -83,7 +83,7 @@ def _schedule() -> None:
         "examples/kubernetes/hello.yaml, with a local image and a run every 15 seconds."
     )
     _apply((examples.DIRECTORY / "hello.yaml").read_text().replace('"* * * * *"', '"*/15 * * * * *"'))
-    with _waiting("Waiting for the operator to start a broker, and for the first run (under a minute)"):
+    with _waiting("Waiting for the operator to start a broker, and for the first run (about a minute)"):
         _kubectl.wait("--for=condition=RunsHealthy", "jobscheduler/hello", timeout=300)
     _show("get", "jobschedulers")
     job_id = _run("anvilmq", "job", "list", "--state=completed", "--limit=1", "--output=name").strip()

@@ -88,7 +88,7 @@ def up(engine: Engine) -> None:
 @reporting_activity()
 def down(engine: Engine) -> None:
     """Delete the cluster, even if it is only partly created. Cached programs and images remain."""
-    progress("Deleting the cluster (about 15 seconds)")
+    progress("Deleting the cluster (under a minute)")
     _delete(engine)
 
 

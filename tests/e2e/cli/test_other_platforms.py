@@ -36,7 +36,12 @@ def test_dev_and_an_isolated_worker_run_without_linux_calls(tmp_path):
 
 def test_make_run_needs_no_linux_calls(tmp_path):
     environment = simulate(Commands("", tmp_path), "darwin").environment | {"PYTHONSAFEPATH": ""}
-    command, pipe = [sys.executable, "-m", "examples.hello"], subprocess.PIPE
+    # Avoid the default ports, which another test of the example may be about to use.
+    program = (
+        "from examples import _broker, hello; free_port = _broker._free_port;"
+        "_broker._free_port = lambda _: free_port(0); _broker.run_with_broker(hello.main)"
+    )
+    command, pipe = [sys.executable, "-c", program], subprocess.PIPE
     with subprocess.Popen(command, cwd=ROOT, env=environment, stdout=pipe, text=True) as example:
         try:
             assert any("packed" in line for line in example.stdout)
@@ -53,6 +58,21 @@ def test_clients_need_no_posix_calls(commands):
         assert (result.code, result.out) == (0, "8\n"), result
         assert "double" in httpx.get(f"{dashboard.read_line('stdout')}jobs", trust_env=False, timeout=60).text
         assert "Traceback" not in dashboard.stop(signal.SIGINT).err
+
+
+def test_testing_environment_needs_no_posix_calls(tmp_path):
+    program = (
+        "import asyncio, shop, anvilmq.testing\n"
+        "async def main():\n"
+        "    async with anvilmq.testing.env(shop.app) as env:\n"
+        "        handle = await shop.double.add({'n': 4})\n"
+        "        await env.run_until_idle()\n"
+        "        print(await handle.result())\n"
+        "asyncio.run(main())"
+    )
+    environment = simulate(Commands("", tmp_path), "win32").environment | {"PYTHONSAFEPATH": ""}
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, env=environment, timeout=60)
+    assert output.splitlines()[-1] == b"8"
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ import errno
 import importlib
 import os
 import re
+import signal
 import sys
 import sysconfig
 
@@ -61,5 +62,6 @@ if PLATFORM == "win32":
     sys.modules.update(dict.fromkeys(("fcntl", "resource", "uvloop", "pwd", "termios")))
     asyncio.SelectorEventLoop.add_signal_handler = _not_implemented
     asyncio.get_event_loop_policy()
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # A background test run passes it on as ignored.
 sys.platform = PLATFORM
 sys.addaudithook(_hide_linux)
