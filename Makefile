@@ -40,6 +40,8 @@ help: ## List the targets
 run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 	@PYTHONSAFEPATH= exec $(BIN)/python -m examples.hello
 
+# One extra process keeps the cores busy while the real-process tests wait.
+test: JOBS = $(shell $(BIN)/python -c 'import os; print(getattr(os, "process_cpu_count", os.cpu_count)() + 1)')
 test: lint ## Run static checks, unit tests and real-process tests (needs no root or container engine)
 	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/release --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/go --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring $(ARGS)
 

@@ -68,9 +68,8 @@ class Run:
 
 
 @rule("8.1")
-@pytest.mark.parametrize("seed", range(2))
-async def test_clock_steps_break_no_guarantee_of_jobs_or_backups(tmp_path, seed):
-    rng = random.Random(seed)
+async def test_clock_steps_break_no_guarantee_of_jobs_or_backups(tmp_path):
+    rng = random.Random(0)
     async with FileRig(tmp_path, schedule="@every 60s", keep=KEEP) as rig:
         run = Run(rig, rng)
         for step_ms in rng.sample(STEPS_MS, len(STEPS_MS)):

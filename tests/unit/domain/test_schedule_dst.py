@@ -71,9 +71,9 @@ TABLE = [
     ("*/30 12 * * 0-3", LORD_HOWE, "02T12:30 2027-10", "03T12:00+11:00 03T12:30+11:00"),
     ("45 1 * * *", LORD_HOWE, "03T12:00 2027-04", "04T01:45+11:00 05T01:45+10:30"),
     ("45 * * * *", LORD_HOWE, "04T01:00 2027-04", "04T01:45+11:00 04T01:45+10:30 04T02:45+10:30"),
-    # Casablanca falls back for Ramadan: 7 February 2027, 03:00 +01:00 becomes 02:00 +00:00; back on 14 March.
-    ("30 2 * * *", CASABLANCA, "06T12:00 2027-02", "07T02:30+01:00 08T02:30+00:00"),
-    ("30 2 * * *", CASABLANCA, "13T12:00 2027-03", "14T03:00+01:00 15T02:30+01:00"),
+    # Casablanca fell back for Ramadan from 10 March to 14 April 2024. Time zone databases disagree about its future.
+    ("30 2 * * *", CASABLANCA, "09T12:00 2024-03", "10T02:30+01:00 11T02:30+00:00"),
+    ("30 2 * * *", CASABLANCA, "13T12:00 2024-04", "14T03:00+01:00 15T02:30+01:00"),
     # Azores: 28 March 2027 begins at 01:00, 31 October 2027 has 00:00 to 01:00 twice.
     ("0 0 * * *", AZORES, "27T12:00 2027-03", "28T01:00+00:00 29T00:00+00:00"),
     ("0 0 * * *", AZORES, "30T12:00 2027-10", "31T00:00+00:00"),

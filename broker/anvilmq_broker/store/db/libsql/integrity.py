@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -53,11 +54,10 @@ def find_damage(database: Path) -> list[str]:
     """Return the problems found in the file. Tables are checked one at a time to avoid pinning the WAL for long."""
     problems: list[str] = []
     try:
-        connection = drivers.connect_read_only(database)
-        for (name,) in connection.execute("SELECT name FROM sqlite_schema WHERE type = 'table'"):
-            output = connection.execute(f"PRAGMA quick_check('{name}')")
-            problems += [message for (message,) in output if message != "ok"]
-        connection.close()
+        with closing(drivers.connect_read_only(database)) as connection:
+            for (name,) in connection.execute("SELECT name FROM sqlite_schema WHERE type = 'table'"):
+                output = connection.execute(f"PRAGMA quick_check('{name}')")
+                problems += [message for (message,) in output if message != "ok"]
     except Corrupt as error:
         problems.append(str(error))
     return problems
