@@ -17,7 +17,7 @@ STAMP := $(VENV)/.ready
 UV := VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(BIN)/uv
 
 JOBS ?= auto
-PYTEST := $(BIN)/pytest --numprocesses=$(JOBS) --maxprocesses=8 --dist=worksteal --durations=10
+PYTEST = $(BIN)/pytest --numprocesses=$(JOBS) --maxprocesses=8 --dist=worksteal --durations=10
 APT_INSTALL := apt-get install -o DPkg::Lock::Timeout=600 -y -qq
 CLUSTER := PYTHONSAFEPATH= exec $(BIN)/python -m tools.cluster
 TYPED := $(wildcard operator broker dashboard sdk common proto scripts tools bench examples)

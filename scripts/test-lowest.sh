@@ -12,7 +12,11 @@ export VIRTUAL_ENV=$PWD/build/lowest
     --requirement <("$uv" pip freeze --quiet --python .venv | grep -E '^(pytest|hypothesis|kmock|cronsim|pydantic|httpx)') \
     fastapi flask opentelemetry-sdk
 
-"$VIRTUAL_ENV/bin/pytest" -q --numprocesses=2 -W ignore::DeprecationWarning "$@" \
+# `make test` runs every page of the manual. These are the pages that use further dependencies.
+pages="first-job or back-up or django or outbox or secure or test-your or tracing or web-servers"
+
+"$VIRTUAL_ENV/bin/pytest" -q --numprocesses=2 --dist=worksteal -W ignore::DeprecationWarning \
+    -k "not (test_each_tutorial or test_each_guide) or $pages" "$@" \
     tests/compatibility \
     tests/e2e/docs/test_documents.py \
     tests/unit/dashboard/test_access.py \

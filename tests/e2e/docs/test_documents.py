@@ -68,11 +68,17 @@ def test_documented_tokens_file_grants_only_its_scopes(tmp_path: Path) -> None:
         shell.type(Command("! ANVILMQ_TOKEN=wrong anvilmq job list", "…"))
 
 
-@pytest.mark.parametrize("document", sorted(path.name for path in (snippets.ROOT / "docs/howto").glob("*.md")))
-def test_broker_flags_in_guides_exist(document: str, tmp_path: Path) -> None:
-    with Shell(tmp_path, {}) as shell:
+@pytest.fixture(scope="module")
+def broker_help(tmp_path_factory) -> str:
+    directory = tmp_path_factory.mktemp("help")
+    with Shell(directory, {}) as shell:
         shell.type(Command("anvilmq-broker --help > help.txt", ""))
-    known = set((tmp_path / "help.txt").read_text().replace("=", " ").replace(",", " ").split())
+    return (directory / "help.txt").read_text()
+
+
+@pytest.mark.parametrize("document", sorted(path.name for path in (snippets.ROOT / "docs/howto").glob("*.md")))
+def test_broker_flags_in_guides_exist(document: str, broker_help: str) -> None:
+    known = set(broker_help.replace("=", " ").replace(",", " ").split())
     lines = [
         line
         for block in snippets.read(f"docs/howto/{document}")

@@ -2,8 +2,6 @@
 
 import random
 
-import pytest
-
 from anvilmq_broker.backup.verify import verify
 from anvilmq_broker.domain.messages.attempts import Claim
 from anvilmq_broker.domain.state import State
