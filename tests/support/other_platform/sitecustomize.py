@@ -57,6 +57,8 @@ for _name in ("urllib.request", "multiprocessing.connection", "multiprocessing.s
     importlib.import_module(_name)
 
 _remove(LINUX_ONLY)
+if hasattr(os, "process_cpu_count"):
+    os.process_cpu_count = os.cpu_count  # Python chose the variant that calls sched_getaffinity at startup.
 if PLATFORM == "win32":
     _remove(POSIX_ONLY)
     sys.modules.update(dict.fromkeys(("fcntl", "resource", "uvloop", "pwd", "termios")))
