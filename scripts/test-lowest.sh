@@ -19,6 +19,7 @@ pages="first-job or back-up or django or outbox or secure or test-your or tracin
     -k "not (test_each_tutorial or test_each_guide) or $pages" "$@" \
     tests/compatibility \
     tests/e2e/docs/test_documents.py \
+    tests/e2e/processes/test_direct_adds.py \
     tests/unit/dashboard/test_access.py \
     tests/unit/domain/test_schedule_accepted.py \
     tests/unit/operator_/test_kube.py \

@@ -18,7 +18,7 @@ from anvilmq import Anvil, errors
 from tests.e2e.processes.worker_process import WorkerProcess
 from tests.support.rules import rule
 
-KILLS = int(os.environ.get("ANVILMQ_TEST_KILLS", "8"))
+KILLS = int(os.environ.get("ANVILMQ_TEST_KILLS", "20"))
 APP = Path(__file__).with_name("durable_app.py").read_text()
 WORKFLOWS = 12
 
