@@ -20,6 +20,9 @@ class Application:
         self.spec = self.manifest["spec"]
         self.spec["source"]["repoURL"] = repository.as_uri()
         self.spec["destination"]["namespace"] = namespace
+        # Argo CD can start a needless self-heal from its stale cache, which overwrites the result of the last sync.
+        # Without self-healing, a real difference also remains visible as OutOfSync.
+        self.spec["syncPolicy"]["automated"]["selfHeal"] = False
         self.directory = repository / self.spec["source"]["path"]
         self.directory.mkdir(parents=True)
         self._argocd = argocd

@@ -47,12 +47,11 @@ def test_crds_survive_pruning_and_deletion_of_the_application(app, kubectl):
     app.commit()
     app.wait_for("Synced", "Healthy")
     assert set(app.resources()) >= {*CRDS, chart.OPERATOR}
-    assert "autoHealAttemptsCount" not in app.last_sync()["operation"]["sync"]
+    app.refresh()
+    assert {status["status"] for status in app.resources().values()} == {"Synced"}
 
     shutil.rmtree(app.directory / "templates/crds")
     (app.directory / "templates/service.yaml").unlink()
-    # Self-healing would keep starting syncs while the CRDs are OutOfSync, and overwrite the result of this one.
-    app.spec["syncPolicy"]["automated"]["selfHeal"] = False
     app.commit()
 
     kubectl.wait("--for=delete", "service/anvilmq-operator")

@@ -69,9 +69,7 @@ def test_examples_become_healthy_and_do_not_drift(app, kubectl):
     schedulers.append(resources.scheduler(suspend=True))
     pool = pools.pool("tasks", handlers=[pools.pod_handler("work", pools.container("true"))])
     sync(app, *schedulers, pool)
-    operation = app.last_sync()
-    assert operation["phase"] == "Succeeded"
-    # Argo CD can repeat a wave because its cache is stale, so the number of self-heals is no sign of drift.
+    assert app.last_sync()["phase"] == "Succeeded"
     assert {kubectl.get(reference(manifest))["metadata"]["generation"] for manifest in (*schedulers, pool)} == {1}
 
     app.refresh()
@@ -80,7 +78,6 @@ def test_examples_become_healthy_and_do_not_drift(app, kubectl):
     assert set(statuses) == {reference(manifest) for manifest in (*BASE, *schedulers, pool)}
     assert {status["status"] for status in statuses.values()} == {"Synced"}
     assert {status["health"]["status"] for status in statuses.values() if status["kind"] != "ConfigMap"} == {"Healthy"}
-    assert app.last_sync() == operation, "self-healing had to correct a difference"
 
 
 def test_edit_and_prune_reach_the_broker(app, kubectl):
@@ -107,7 +104,8 @@ def test_invalid_schedule_is_degraded_until_it_is_corrected(app, kubectl):
     assert "0 23 * * *" in schedules_in_broker(kubectl)
 
 
-def test_flow_run_with_a_ttl_runs_once_under_self_healing(app, kubectl):
+def test_flow_run_with_a_ttl_runs_once_under_self_healing(app, kubectl, monkeypatch):
+    monkeypatch.setitem(app.spec["syncPolicy"]["automated"], "selfHeal", value=True)
     params = {"bucket": "s3://drop", "day": "once"}
     run = resources.run(templateRef={"name": "import-catalogue"}, params=params, ttlSecondsAfterFinished=5)
     sync(app, run)
