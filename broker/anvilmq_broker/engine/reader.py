@@ -54,7 +54,7 @@ class Reader:
         self._stopped = stopped
 
     def execute(self, query: Query, now_ms: int) -> QueryResult:
-        """Return the result of a query without blocking. WaitJob is treated as GetJob."""
+        """Return the result of a query without blocking. Use `get_jobs` for WaitJob."""
         match query:
             case ListWorkers():
                 return self._sessions.list_workers(query)
@@ -64,7 +64,7 @@ class Reader:
                 return self._annotate_queues(self._store.query(query, now_ms), now_ms)
             case GetQueueMetrics():
                 return self._queue_metrics(query, now_ms)
-            case GetJob() | WaitJob():
+            case GetJob():
                 return self.get_jobs([query], now_ms)[0]
             case ListJobs():
                 return self._annotate_page(self._store.query(query, now_ms))
@@ -74,7 +74,7 @@ class Reader:
                 return self._store.query(query, now_ms)
 
     def get_jobs(self, queries: Sequence[GetJob | WaitJob], now_ms: int) -> list[QueryResult]:
-        """Like `execute`, for several jobs."""
+        """Like `execute`, for several jobs. WaitJob is treated as GetJob."""
         reads = [GetJob(query.ref, query.full) if isinstance(query, WaitJob) else query for query in queries]
         return [self._annotate_job(response) for response in self._store.get_jobs(reads, now_ms)]
 
