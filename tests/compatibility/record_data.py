@@ -1,6 +1,6 @@
 """Records a data directory, a PostgreSQL schema and a backup, and the responses that the broker serves from each.
 
-Run this once per released schema, in a checkout of the release: python -m tests.compatibility.record_data schema-7
+Run this once per released schema, in a checkout of the release: python -m tests.compatibility.record_data schema-15
 """
 
 import gzip
@@ -54,6 +54,26 @@ QUEUE_CONFIG = {
     "defaults": {"max_attempts": 6},
     "max_failed": 50,
 }
+GRAPH = {
+    "name": "deploy",
+    "steps": [
+        {"name": "build", "job": job("graph", "build")},
+        {
+            "name": "test",
+            "job": job("graph", "test", data=encode("$(item)")),
+            "for_each_json": '"$(steps.build.result.suites)"',
+            "parallelism": 1,
+        },
+        {"name": "approve", "signal": {}, "depends_on": ["test"]},
+        {
+            "name": "publish",
+            "job": job("graph", "publish", data=encode("$(steps.build.result.tag)")),
+            "when": {"value_json": '"$(steps.approve.result)"', "in_json": ["true"]},
+        },
+        {"name": "alert", "job": job("graph", "alert"), "depends_on": ["publish"], "run_if": "RUN_IF_FAILED"},
+        {"name": "tidy", "job": job("graph", "tidy"), "depends_on": ["publish"], "run_if": "RUN_IF_FINISHED"},
+    ],
+}
 # Repeating these calls must change nothing, which shows that stored digests and content hashes still match.
 IDEMPOTENT_CALLS = [
     ("Job/AddJob", {"job": job("keys", "retained", idempotency_key="k1", labels={"a": "b"}, priority=2)}),
@@ -81,6 +101,16 @@ IDEMPOTENT_CALLS = [
     scheduler("policy", {"cron": "30 15 * * *"}, job=job("policies", "scheduled", policy=POLICY, group_id="g")),
     ("Queue/ApplyQueue", {"queue": "groups", "config": QUEUE_CONFIG}),
     ("Job/AddJob", {"job": job("unique", "keyed", idempotency_key="k4", deduplication={"id": "keyed"}, policy=POLICY)}),
+    ("FlowTemplate/UpsertFlowTemplate", {"template": {"name": "deploy", "root": {"graph": GRAPH}}}),
+    ("FlowTemplate/RunFlowTemplate", {"template": "deploy", "run_key": "r1"}),
+    ("Queue/ApplyQueue", {"queue": "charges", "config": {"dead_letter_queue": "dead", "dead_letter_job": "report"}}),
+    ("Queue/ApplyQueue", {"queue": "dead", "config": {"dead_letter_job": "report"}}),
+    ("Queue/ApplyQueue", {"queue": "counted", "config": {"defaults": {"keep_completed": 2}}}),
+    (
+        "Queue/ApplyQueue",
+        {"queue": "strict", "config": {"rate_limit": {"max": 2, "window_ms": 24 * HOUR_MS, "strict": True}}},
+    ),
+    ("Job/AddJob", {"job": job("custom", "custom", custom_id="c1")}),
 ]
 
 
@@ -149,10 +179,52 @@ def write_deduplicated_jobs(client):
     add("debounced", "DEBOUNCE", ttl_ms=HOUR_MS)
 
 
+def write_durable_jobs(client):
+    """Create jobs that have saved a step and wait for a time, a signal or a call, and one with an early signal."""
+
+    def suspend(name, kind, **wait):
+        client.call("Job/AddJob", job=job("durable", name))
+        [delivery] = client.claim("durable")
+        step = lease(delivery) | {"name": "charge", "value": encode({"id": name})}
+        assert client.call("Worker/SaveSteps", steps=[step])["errors"] == []
+        if kind == "CALL":
+            child = {"job": job("called", "label"), "key": "wait"}
+            client.call("Flow/AddFlowMerge", lease=lease(delivery), children=[child], call=True)
+        client.settle(delivery, "SUSPEND", waits=[{"kind": f"CHECKPOINT_KIND_{kind}", "name": "wait", **wait}])
+        return delivery["job_id"]
+
+    early = suspend("sleeping", "SLEEP", duration_ms=HOUR_MS)
+    client.call("Job/SignalJob", job_id=early, name="early", value=encode("sent early"))
+    suspend("awaiting", "SIGNAL_WAIT", signal="approve")
+    suspend("timing-out", "SIGNAL_WAIT", signal="approve", duration_ms=HOUR_MS)
+    suspend("calling", "CALL")
+
+
+def write_graph(client):
+    """Finish the first step of the stored graph, and the first item of its loop."""
+    client.settle(client.claim("graph")[0], result=encode({"tag": "v1", "suites": ["unit", "e2e", "docs"]}))
+    client.settle(client.claim("graph")[0], result=encode("passed"))
+
+
+def write_dead_letters_and_limits(client):
+    """Create two dead letters, a job that is retained forever, and a strict rate limit that has been reached."""
+    for name in ("first", "second"):
+        options = {"group_id": "tenant", "priority": 3, "custom_id": name, "headers": {"tenant": "7"}}
+        client.call("Job/AddJob", job=job("charges", name, **options))
+        client.settle(client.claim("charges")[0], "FAIL", error=ERROR, non_retryable=True)
+    client.call("Job/AddJob", job=job("counted", "forever", policy={"retain_completed_ms": -1}))
+    client.settle(client.claim("counted")[0])
+    for _ in range(2):
+        client.call("Job/AddJob", job=job("strict", "started"))
+        client.settle(client.claim("strict")[0])
+    client.call("Job/AddJob", job=job("strict", "limited"))
+
+
 def reads(client):
     yield "Job/ListJobs", {"view": "JOB_VIEW_FULL", "page_size": 1000}
     yield "Flow/ListFlows", {}
     yield "FlowTemplate/GetFlowTemplate", {"name": "report"}
+    yield "FlowTemplate/GetFlowTemplate", {"name": "deploy"}
     yield "FlowTemplate/ListFlowTemplates", {}
     yield "Scheduler/ListSchedulers", {}
     yield "Queue/ListQueues", {}
@@ -181,6 +253,9 @@ def write(directory, **settings):
         write_flows(client)
         write_groups(client)
         write_deduplicated_jobs(client)
+        write_durable_jobs(client)
+        write_graph(client)
+        write_dead_letters_and_limits(client)
     return active
 
 

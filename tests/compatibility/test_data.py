@@ -14,13 +14,16 @@ import pytest
 from anvilmq_proto.v1.types_pb2 import JobState
 from tests.compatibility.broker import BASELINE, HOUR_MS, RECORDED_AT_MS, encode, running
 from tests.compatibility.record_data import POLICY
+from tests.compatibility.record_data import job as job_spec
 from tests.support import postgres
 from tests.support.databases import SELECTED
 
 LEASE_END = "lease_expires_at_ms"
-QUEUES_SINCE_SCHEMA_7 = {"groups", "policies", "unique"}
-SCHEMA_7 = ["schema-7-postgres"] if SELECTED == ["postgres"] else ["schema-7"]
-STORES = SCHEMA_7 if SELECTED == ["postgres"] else ["schema-1", *SCHEMA_7]
+QUEUES_OF_SCHEMA_1 = {"order", "flow", "blocked", "keys", "bulk", "work", "ticks", "reports"}
+SUFFIX = "-postgres" if SELECTED == ["postgres"] else ""
+SINCE_SCHEMA_15 = [f"schema-15{SUFFIX}"]
+SINCE_SCHEMA_7 = [f"schema-7{SUFFIX}", *SINCE_SCHEMA_15]
+STORES = SINCE_SCHEMA_7 if SUFFIX else ["schema-1", *SINCE_SCHEMA_7]
 
 
 def load_dump(name, url):
@@ -66,7 +69,7 @@ def without_new_fields(actual, recorded):
     return actual
 
 
-@pytest.mark.parametrize("stored", [*STORES, "schema-7-backup"], indirect=True)
+@pytest.mark.parametrize("stored", [*STORES, "schema-7-backup", "schema-15-backup"], indirect=True)
 def test_reads_and_repeated_writes_return_the_recorded_responses(stored):
     with stored.running(RECORDED_AT_MS) as client:
         assert len({job["state"] for job in client.jobs()} | {"JOB_STATE_ACTIVE"}) == 7  # A restore ends leases.
@@ -100,7 +103,7 @@ def test_unfinished_work_runs_once_and_in_order(stored):
 
         children = client.call("Flow/GetChildrenValues", job_id=ids["middle"])["children"]
         assert [child["value"] for child in children] == [encode("left result"), encode("new result")]
-        jobs = [job for job in client.jobs() if job["queue"] not in QUEUES_SINCE_SCHEMA_7]
+        jobs = [job for job in client.jobs() if job["queue"] in QUEUES_OF_SCHEMA_1]
         assert Counter(job["finish_reason"].removeprefix("FINISH_REASON_") for job in jobs) == {
             "COMPLETED": 27,
             "NON_RETRYABLE": 1,
@@ -109,7 +112,7 @@ def test_unfinished_work_runs_once_and_in_order(stored):
         }
 
 
-@pytest.mark.parametrize("stored", SCHEMA_7, indirect=True)
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_7, indirect=True)
 def test_groups_deduplication_and_policies_stay_in_effect(stored):
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
 
@@ -129,6 +132,56 @@ def test_groups_deduplication_and_policies_stay_in_effect(stored):
         client.call("FlowTemplate/RunFlowTemplate", template="policy")
         limits = {job["name"]: (job["max_attempts"], int(job["lease_ms"])) for job in drain(client, "policies")}
         assert limits == dict.fromkeys(["scheduled", "templated"], (POLICY["max_attempts"], POLICY["lease_ms"]))
+
+
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_15, indirect=True)
+def test_suspended_jobs_resume_with_their_checkpoints(stored):
+    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+
+        def resumed():
+            return {
+                delivery["name"]: {
+                    saved["name"]: saved["value"] or saved["status"].removeprefix("CHECKPOINT_STATUS_")
+                    for saved in delivery["checkpoints"]
+                }
+                for delivery in drain(client, "durable")
+            }
+
+        assert resumed() == {
+            "sleeping": {"charge": encode({"id": "sleeping"}), "wait": "DONE", "early": encode("sent early")},
+            "timing-out": {"charge": encode({"id": "timing-out"}), "wait": "TIMED_OUT"},
+        }
+        [awaiting] = (job["job_id"] for job in client.jobs() if job["name"] == "awaiting")
+        client.call("Job/SignalJob", job_id=awaiting, name="approve", value=encode("yes"))
+        assert [delivery["name"] for delivery in drain(client, "called")] == ["label"]
+        assert resumed() == {
+            "awaiting": {"charge": encode({"id": "awaiting"}), "wait": "DONE", "approve": encode("yes")},
+            "calling": {"charge": encode({"id": "calling"}), "wait": "DONE"},
+        }
+
+
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_15, indirect=True)
+def test_half_finished_graph_continues_through_its_approval(stored):
+    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+        items = list(drain(client, "graph"))
+        assert [item["data"] for item in items] == [encode("e2e"), encode("docs")]
+        flow_id = items[0]["flow_id"]
+        client.call("Job/SignalJob", job_id=flow_id, name="approve")
+        publish, tidy = drain(client, "graph")
+        assert (publish["name"], publish["data"], tidy["name"]) == ("publish", encode("v1"), "tidy")
+        assert client.call("Job/GetJob", job_id=flow_id)["job"]["state"] == "JOB_STATE_COMPLETED"
+
+
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_15, indirect=True)
+def test_dead_letters_and_strict_limits_stay_in_effect(stored):
+    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+        assert client.claim("strict") == []
+        letters = client.claim("dead", max_jobs=10)
+        assert [letter["data"] for letter in letters] == [job_spec("", name)["data"] for name in ("first", "second")]
+        # The queue of these follow-up jobs names them as its own follow-up job, which must not start a loop.
+        for letter in letters:
+            client.settle(letter, "FAIL", non_retryable=True)
+        assert client.claim("dead") == []
 
 
 @pytest.mark.parametrize("stored", STORES, indirect=True)
