@@ -16,12 +16,14 @@ from tools.cluster.commands import CommandError, progress, run
 
 PROJECT: Final = tomllib.loads((settings.ROOT / "pyproject.toml").read_text())["project"]
 VERSION: Final = PROJECT["version"]
+SEMANTIC_VERSION: Final = VERSION.replace(".dev", "-dev.")
+"""The version in the form that npm and Helm require."""
 DIST: Final = settings.ROOT / "dist"
 _ARCHITECTURE: Final = "amd64" if platform.machine() == "x86_64" else "arm64"
 
 WHEEL: Final = DIST / f"anvilmq-{VERSION}-py3-none-any.whl"
-NODE_CLIENT: Final = DIST / f"anvilmq-client-{VERSION}.tgz"
-CHART: Final = DIST / f"anvilmq-chart-{VERSION}.tgz"
+NODE_CLIENT: Final = DIST / f"anvilmq-client-{SEMANTIC_VERSION}.tgz"
+CHART: Final = DIST / f"anvilmq-chart-{SEMANTIC_VERSION}.tgz"
 IMAGE: Final = DIST / f"anvilmq-image-{VERSION}-{_ARCHITECTURE}.tar"
 MANIFEST: Final = DIST / "install.yaml"
 EXAMPLE: Final = DIST / "hello.yaml"
@@ -75,7 +77,7 @@ def _package_chart(repository: str) -> None:
         unpublished = r"  # The default name is .*\n  repository: anvilmq/\w+"
         values.write_text(re.sub(unpublished, f"  repository: {repository}", values.read_text()))
         run("helm", "package", copy, "--destination", directory)
-        shutil.move(Path(directory, f"anvilmq-{VERSION}.tgz"), CHART)
+        shutil.move(Path(directory, f"anvilmq-{SEMANTIC_VERSION}.tgz"), CHART)
 
 
 def _render_manifest() -> None:

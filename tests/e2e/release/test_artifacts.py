@@ -41,7 +41,7 @@ def test_image_has_the_version_in_its_tag_label_and_programs(image):
 
 def test_chart_has_the_version_and_passes_lint():
     metadata = yaml.safe_load(run("helm", "show", "chart", release.CHART))
-    assert (metadata["version"], metadata["appVersion"]) == (release.VERSION, release.VERSION)
+    assert (metadata["version"], metadata["appVersion"]) == (release.SEMANTIC_VERSION, release.VERSION)
     assert "0 chart(s) failed" in run("helm", "lint", "--strict", "--kube-version=1.34.0", release.CHART)
 
 
@@ -62,7 +62,7 @@ def test_manifest_has_the_namespace_every_crd_and_an_operator_that_uses_the_imag
 def test_node_client_installs_and_loads(tmp_path):
     run("npm", "install", "--prefix", tmp_path, "--no-audit", "--no-fund", release.NODE_CLIENT)
     package = json.loads((tmp_path / "node_modules/@anvilmq/client/package.json").read_text())
-    assert package["version"] == release.VERSION
+    assert package["version"] == release.SEMANTIC_VERSION
     program = (
         "for (const path of ['', '/bullmq', '/groupmq']) console.log(typeof require('@anvilmq/client' + path).Worker)"
     )

@@ -8,22 +8,21 @@ import pytest
 import yaml
 
 from tests.unit.repository.tree import ROOT
-
-VERSION = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+from tools.release import SEMANTIC_VERSION, VERSION
 
 
 def test_version_is_valid_for_pip_npm_and_helm():
-    assert re.fullmatch(r"\d+\.\d+\.\d+", VERSION)
+    assert re.fullmatch(r"\d+\.\d+\.\d+(-dev\.\d+)?", SEMANTIC_VERSION)
 
 
 def test_chart_has_the_version():
     chart = yaml.safe_load((ROOT / "charts/anvilmq/Chart.yaml").read_text())
-    assert (chart["version"], chart["appVersion"]) == (VERSION, VERSION)
+    assert (chart["version"], chart["appVersion"]) == (SEMANTIC_VERSION, VERSION)
 
 
 @pytest.mark.parametrize("name", ["package.json", "package-lock.json"])
 def test_node_client_has_the_version(name):
-    assert json.loads((ROOT / "clients/node" / name).read_text())["version"] == VERSION
+    assert json.loads((ROOT / "clients/node" / name).read_text())["version"] == SEMANTIC_VERSION
 
 
 @pytest.mark.parametrize("directory", [".", "broker", "operator", "worker"])
