@@ -2,13 +2,13 @@ import "./bull-board-version";
 import { BaseAdapter } from "@bull-board/api/dist/queueAdapters/base.js";
 import type * as board from "@bull-board/api/typings/app";
 import { status } from "@grpc/grpc-js";
-import { AnvilError, ignoreNotFound } from "./errors";
+import { AnvilError, ignoreNotFound } from "./common/errors";
 import type { FlowTree } from "./generated/api";
-import { Job, type JobState } from "./job";
-import type { FlowQuery } from "./jobs/flows";
-import { findJob } from "./jobs/lookup";
+import { Job, type JobState } from "./jobs/job";
 import { retryDespiteDuplicate } from "./jobs/retries";
 import { toSchedule } from "./producer/schedulers";
+import type { FlowQuery } from "./queries/flows";
+import { findJob } from "./queries/lookup";
 import type { Queue } from "./queue";
 
 const STATUSES = ["active", "waiting", "waiting-children", "completed", "failed", "delayed"] as const;

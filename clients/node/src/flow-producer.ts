@@ -1,17 +1,17 @@
 import { EventEmitter } from "node:events";
+import { toBrokerName } from "./common/names";
+import type { Untyped } from "./common/payloads";
+import { anything, array, shape, text } from "./common/validation";
 import { Graph } from "./graphs/graph";
 import { Pipeline } from "./graphs/pipelines";
 import { GraphRun } from "./graphs/run";
-import { Job } from "./job";
-import type { Spec } from "./job-options";
-import { type FlowQuery, readFlow } from "./jobs/flows";
-import type { Untyped } from "./payloads";
+import { Job } from "./jobs/job";
 import { type FlowJob, toRoot } from "./producer/flow-nodes";
 import { FlowWriter, type StoredNode } from "./producer/flows";
-import { toBrokerName } from "./queues/names";
+import type { Spec } from "./producer/job-options";
+import { type FlowQuery, readFlow } from "./queries/flows";
 import { Connection } from "./transport/connection";
 import { type BaseOptions, readSettings } from "./transport/settings";
-import { anything, array, shape, text } from "./validation";
 
 export interface JobNode {
   job: Job;

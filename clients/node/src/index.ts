@@ -5,25 +5,25 @@ export {
   UnrecoverableError,
   WaitingChildrenError,
   WaitingError,
-} from "./errors";
+} from "./common/errors";
 export { FlowProducer, type JobNode } from "./flow-producer";
 export { Graph, type GraphOptions, type SignalOptions, type Step, type StepJob } from "./graphs/graph";
 export { chain, type Pipeline, type PipelineJob, parallel } from "./graphs/pipelines";
 export { type Condition, item, type Reference } from "./graphs/references";
 export type { GraphRun } from "./graphs/run";
-export { Job, type JobState } from "./job";
-export type { BackoffOptions, DeduplicationOptions, JobsOptions, KeepJobs } from "./job-options";
+export type { BackoffStrategy } from "./jobs/attempt";
 export type { JobProgress, RetryOptions } from "./jobs/base";
 export type { SignalWaitOptions } from "./jobs/durable";
-export type { FlowQuery } from "./jobs/flows";
+export { Job, type JobState } from "./jobs/job";
 export type { FlowJob, FlowJobOptions } from "./producer/flow-nodes";
+export type { BackoffOptions, DeduplicationOptions, JobsOptions, KeepJobs } from "./producer/job-options";
 export type { JobScheduler, JobTemplate, RepeatOptions } from "./producer/schedulers";
+export type { FlowQuery } from "./queries/flows";
+export type { WaitOptions } from "./queries/wait";
 export { type JobType, Queue, type QueueOptions } from "./queue";
 export { type QueueEventMap, QueueEvents, type QueueEventsOptions } from "./queue-events";
 export type { QueueSettings, RetryJobsOptions } from "./queues/base";
 export type { Metrics } from "./queues/getters";
 export type { BaseOptions, ConnectionOptions } from "./transport/settings";
-export type { WaitOptions } from "./wait";
-export type { BackoffStrategy } from "./worker/attempt";
 export type { WorkerOptions } from "./worker/options";
 export { type Processor, Worker, type WorkerEvents } from "./worker/worker";

@@ -1,11 +1,11 @@
-import { notify } from "./async";
+import { notify } from "./common/async";
+import { toBrokerName } from "./common/names";
+import type { Untyped } from "./common/payloads";
+import { anything, boolean, shape, text } from "./common/validation";
 import type { Event } from "./generated/api";
 import type { JobProgress } from "./jobs/base";
-import type { Untyped } from "./payloads";
 import { QueueEventsBase } from "./queues/events";
-import { toBrokerName } from "./queues/names";
 import type { BaseOptions } from "./transport/settings";
-import { anything, boolean, shape, text } from "./validation";
 
 export interface QueueEventsOptions extends BaseOptions {
   /** Resume after this event ID, or use "oldest" for all stored events. By default, only new events are emitted. */

@@ -1,13 +1,15 @@
 import { randomUUID } from "node:crypto";
 import { status } from "@grpc/grpc-js";
-import { notify } from "./async";
-import { AnvilError } from "./errors";
+import { notify } from "./common/async";
+import { AnvilError } from "./common/errors";
+import { toBrokerName } from "./common/names";
+import type { Untyped } from "./common/payloads";
+import { anything, array, boolean, checkName, oneOf, shape, text } from "./common/validation";
 import * as api from "./generated/api";
-import { Job, type JobState, STATE_NAMES, STATES, toStateName } from "./job";
-import { checkJobOptions, type JobsOptions, type Spec, toSpec } from "./job-options";
 import type { JobFields, JobProgress } from "./jobs/base";
-import type { Untyped } from "./payloads";
+import { Job, type JobState, STATE_NAMES, STATES, toStateName } from "./jobs/job";
 import { type FlowNode, withParent } from "./producer/flow-nodes";
+import { checkJobOptions, type JobsOptions, type Spec, toSpec } from "./producer/job-options";
 import {
   fromScheduler,
   type JobScheduler,
@@ -17,10 +19,8 @@ import {
   toSchedule,
 } from "./producer/schedulers";
 import { QueueBase, type RetryJobsOptions } from "./queues/base";
-import { toBrokerName } from "./queues/names";
 import { selectRange } from "./queues/ranges";
 import type { BaseOptions } from "./transport/settings";
-import { anything, array, boolean, checkName, oneOf, shape, text } from "./validation";
 
 export interface QueueOptions extends BaseOptions {
   /** Defaults for the jobs that this object adds. */

@@ -1,10 +1,10 @@
 // What all of the layer's classes have in common: their connection, their names and their handling of listeners.
 import { createHash } from "node:crypto";
 import { EventEmitter } from "node:events";
-import type { Untyped } from "../payloads";
-import { DEFAULT_PREFIX, toBrokerName } from "../queues/names";
+import { DEFAULT_PREFIX, toBrokerName } from "../common/names";
+import type { Untyped } from "../common/payloads";
+import { anything, type Check, ignored, text } from "../common/validation";
 import type * as settings from "../transport/settings";
-import { anything, type Check, ignored, text } from "../validation";
 
 /** The client's connection options. The broker's address can also be given as `host` and `port`. */
 export interface ConnectionOptions extends settings.ConnectionOptions {

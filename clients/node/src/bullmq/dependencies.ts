@@ -1,7 +1,7 @@
-import { describeReason } from "../errors";
+import { describeReason } from "../common/errors";
+import { decodeLeniently, type Untyped } from "../common/payloads";
 import { ChildFailurePolicy, type ChildValue, JobState } from "../generated/api";
-import { isFinished, readJob } from "../jobs/lookup";
-import { decodeLeniently, type Untyped } from "../payloads";
+import { isFinished, readJob } from "../queries/lookup";
 import type { Connection } from "../transport/connection";
 import { QueueName } from "./client";
 import { readOptions } from "./job-options";

@@ -1,5 +1,5 @@
 // These are the client's errors with BullMQ's default messages, which some applications compare.
-import * as client from "../errors";
+import * as client from "../common/errors";
 import { FinishReason } from "../generated/api";
 
 export const DELAYED_ERROR = "bullmq:movedToDelayed";

@@ -1,13 +1,13 @@
 import { randomUUID } from "node:crypto";
 import { EventEmitter } from "node:events";
-import { estimateSize, toFailurePolicy } from "../job-options";
-import { type FlowQuery, readFlow } from "../jobs/flows";
-import type { Untyped } from "../payloads";
+import type { Untyped } from "../common/payloads";
+import { anything, array, shape, text } from "../common/validation";
 import type { FlowNode } from "../producer/flow-nodes";
 import { FlowWriter, type StoredNode } from "../producer/flows";
+import { estimateSize, toFailurePolicy } from "../producer/job-options";
+import { type FlowQuery, readFlow } from "../queries/flows";
 import { Connection } from "../transport/connection";
 import { readSettings } from "../transport/settings";
-import { anything, array, shape, text } from "../validation";
 import { BASE_FIELDS, BASE_HINTS, emitSafely, type QueueBaseOptions, QueueName, toConnection } from "./client";
 import { Job } from "./job";
 import { type JobsOptions, type ParentOptions, toFailureOptions, toNodeKey, toSpec } from "./job-options";

@@ -1,9 +1,9 @@
 // BullMQ's API and defaults on top of the client. The migration guide lists the differences.
 import type { JobsOptions } from "./job-options";
 
-export type { BackoffOptions, DeduplicationOptions } from "../job-options";
 export type { FinishedState as FinishedStatus, JobProgress, RetryOptions } from "../jobs/base";
-export type { FlowQuery as NodeOpts } from "../jobs/flows";
+export type { BackoffOptions, DeduplicationOptions } from "../producer/job-options";
+export type { FlowQuery as NodeOpts } from "../queries/flows";
 export type { Metrics } from "../queues/getters";
 export type { ConnectionOptions, ConnectionOptions as RedisOptions, QueueBaseOptions } from "./client";
 export type { DependenciesOpts } from "./dependencies";

@@ -1,8 +1,8 @@
 import { randomUUID } from "node:crypto";
-import * as client from "../job-options";
+import { anything, boolean, integer, milliseconds, shape } from "../common/validation";
 import type { JobFields } from "../jobs/base";
 import { type FlowNode, MAX_KEY_BYTES, withParent } from "../producer/flow-nodes";
-import { anything, boolean, integer, milliseconds, shape } from "../validation";
+import * as client from "../producer/job-options";
 import { BASE_HINTS, escapeName, QueueName } from "./client";
 
 export interface KeepJobs extends client.KeepJobs {

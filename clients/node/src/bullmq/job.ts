@@ -1,9 +1,10 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { status } from "@grpc/grpc-js";
-import { AnvilError, describeFailure, hasReason, ignoreNotFound } from "../errors";
+import { AnvilError, describeFailure, hasReason, ignoreNotFound } from "../common/errors";
+import { decodeLeniently, type Untyped } from "../common/payloads";
+import { boolean, integer, shape } from "../common/validation";
 import * as api from "../generated/api";
-import { STATES, toStateName } from "../job";
-import type { BackoffOptions } from "../job-options";
+import { type Attempt, claimedAttempts } from "../jobs/attempt";
 import {
   checkFinishedState,
   type FinishedState,
@@ -13,13 +14,12 @@ import {
   type JobProgress,
   type RetryOptions,
 } from "../jobs/base";
-import { isFinished } from "../jobs/lookup";
+import { STATES, toStateName } from "../jobs/job";
 import { MAX_STORED_LINES } from "../jobs/reporter";
 import { retryDespiteDuplicate } from "../jobs/retries";
-import { decodeLeniently, type Untyped } from "../payloads";
-import { boolean, integer, shape } from "../validation";
-import { checkJob } from "../wait";
-import { type Attempt, claimedAttempts } from "../worker/attempt";
+import type { BackoffOptions } from "../producer/job-options";
+import { isFinished } from "../queries/lookup";
+import { checkJob } from "../queries/wait";
 import { QueueName } from "./client";
 import {
   childKey,

@@ -1,7 +1,7 @@
 import { status } from "@grpc/grpc-js";
-import { AnvilError, ignoreNotFound } from "../errors";
+import { AnvilError, ignoreNotFound } from "../common/errors";
+import type { Untyped } from "../common/payloads";
 import * as api from "../generated/api";
-import type { Untyped } from "../payloads";
 import { Job, type JobQueue, type JobState } from "./job";
 import { readOptions } from "./job-options";
 

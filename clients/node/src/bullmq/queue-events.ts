@@ -1,10 +1,10 @@
+import type { Untyped } from "../common/payloads";
+import { anything, boolean, shape, text } from "../common/validation";
 import { type Event, EventKind, FinishReason, JobState } from "../generated/api";
-import { toStateName } from "../job";
 import type { JobProgress } from "../jobs/base";
-import { readJob } from "../jobs/lookup";
-import type { Untyped } from "../payloads";
+import { toStateName } from "../jobs/job";
+import { readJob } from "../queries/lookup";
 import { QueueEventsBase } from "../queues/events";
-import { anything, boolean, shape, text } from "../validation";
 import {
   BASE_FIELDS,
   BASE_HINTS,

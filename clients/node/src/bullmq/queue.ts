@@ -1,14 +1,14 @@
-import { ignoreNotFound } from "../errors";
+import { ignoreNotFound } from "../common/errors";
+import type { Init } from "../common/payloads";
+import { decodeLeniently, type Untyped } from "../common/payloads";
+import { anything, array, boolean, ignored, oneOf, shape, text } from "../common/validation";
 import * as api from "../generated/api";
-import { STATES } from "../job";
 import type { JobFields, JobProgress } from "../jobs/base";
-import { readChildren } from "../jobs/lookup";
-import { decodeLeniently, type Untyped } from "../payloads";
+import { STATES } from "../jobs/job";
 import { POLICIES } from "../producer/schedulers";
+import { readChildren } from "../queries/lookup";
 import { QueueBase, type RetryJobsOptions } from "../queues/base";
 import { selectRange } from "../queues/ranges";
-import type { Init } from "../transport/codec";
-import { anything, array, boolean, ignored, oneOf, shape, text } from "../validation";
 import {
   BASE_FIELDS,
   BASE_HINTS,

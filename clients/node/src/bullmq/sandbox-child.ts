@@ -1,8 +1,8 @@
 // Entry point of a process or thread that runs a processor file.
 import { pathToFileURL } from "node:url";
 import { parentPort } from "node:worker_threads";
-import { Deferred } from "../async";
-import { toJson } from "../payloads";
+import { Deferred } from "../common/async";
+import { toJson } from "../common/payloads";
 import {
   type FromChild,
   fromPlainError,

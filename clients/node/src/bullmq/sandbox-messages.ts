@@ -1,6 +1,6 @@
 // The messages between a worker and the processes or threads that run its processor file.
-import { DelayedError, RateLimitError, UnrecoverableError, WaitingChildrenError, WaitingError } from "../errors";
-import type { Untyped } from "../payloads";
+import { DelayedError, RateLimitError, UnrecoverableError, WaitingChildrenError, WaitingError } from "../common/errors";
+import type { Untyped } from "../common/payloads";
 
 export const REMOTE_METHODS = [
   "getChildrenValues",

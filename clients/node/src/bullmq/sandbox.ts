@@ -4,7 +4,7 @@ import { existsSync } from "node:fs";
 import { extname, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { Worker as Thread, type WorkerOptions as ThreadOptions } from "node:worker_threads";
-import type { Untyped } from "../payloads";
+import type { Untyped } from "../common/payloads";
 import type { Job } from "./job";
 import { type FromChild, fromPlainError, type REMOTE_METHODS, type ToChild, toPlainError } from "./sandbox-messages";
 

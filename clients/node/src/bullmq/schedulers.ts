@@ -1,9 +1,8 @@
 import { isDeepStrictEqual } from "node:util";
+import type { Init, Untyped } from "../common/payloads";
 import type * as api from "../generated/api";
-import { toTimestamp } from "../job-options";
-import type { Untyped } from "../payloads";
+import { toTimestamp } from "../producer/job-options";
 import * as client from "../producer/schedulers";
-import type { Init } from "../transport/codec";
 import { escapeName, type QueueName } from "./client";
 import { type JobsOptions, readOptions } from "./job-options";
 import { hasNextRun } from "./next-runs";

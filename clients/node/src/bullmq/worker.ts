@@ -1,8 +1,8 @@
-import type { AnvilError } from "../errors";
+import type { AnvilError } from "../common/errors";
+import type { Untyped } from "../common/payloads";
+import { anything, boolean, callable, check, duration, ignored, shape } from "../common/validation";
+import type { Attempt } from "../jobs/attempt";
 import type { JobFields, JobProgress } from "../jobs/base";
-import type { Untyped } from "../payloads";
-import { anything, boolean, callable, check, duration, ignored, shape } from "../validation";
-import type { Attempt } from "../worker/attempt";
 import { type AnyProcessor, WorkerBase } from "../worker/base";
 import { type WorkerOptions as ClientOptions, WORKER_FIELDS } from "../worker/options";
 import {

@@ -3,9 +3,9 @@ import { status } from "@grpc/grpc-js";
 import type * as bullmq from "bullmq";
 import { toSpec } from "../bullmq/job-options";
 import { normalize, toSchedule, toSchedulerName } from "../bullmq/schedulers";
-import { AnvilError, ignoreNotFound } from "../errors";
+import { AnvilError, ignoreNotFound } from "../common/errors";
+import type { Init } from "../common/payloads";
 import { ConcurrencyPolicy, type SchedulerSpec } from "../generated/api";
-import type { Init } from "../transport/codec";
 import { type Copy, toOptions } from "./jobs";
 
 type Stored = bullmq.JobSchedulerJson;

@@ -1,6 +1,6 @@
 // Reads a BullMQ queue through BullMQ's own package. Nothing here writes to Redis.
 import type * as bullmq from "bullmq";
-import type { Untyped } from "../payloads";
+import type { Untyped } from "../common/payloads";
 
 export type Package = typeof bullmq;
 

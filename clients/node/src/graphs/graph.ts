@@ -1,11 +1,11 @@
 import { randomUUID } from "node:crypto";
+import { toBrokerName } from "../common/names";
+import type { Init } from "../common/payloads";
+import { toJson } from "../common/payloads";
+import { anything, array, boolean, check, integer, oneOf, shape, text, textMap } from "../common/validation";
 import * as api from "../generated/api";
-import { checkJobOptions, type JobsOptions, type Spec, toFailurePolicy, toSpec } from "../job-options";
-import { toJson } from "../payloads";
 import { GENERATED_KEY_TTL_MS } from "../producer/flow-nodes";
-import { toBrokerName } from "../queues/names";
-import type { Init } from "../transport/codec";
-import { anything, array, boolean, check, integer, oneOf, shape, text, textMap } from "../validation";
+import { checkJobOptions, type JobsOptions, type Spec, toFailurePolicy, toSpec } from "../producer/job-options";
 import { Condition, encodeWithReferences, item, Reference } from "./references";
 
 /** A step of a `Graph`. */

@@ -1,4 +1,4 @@
-import { encodePayload } from "../payloads";
+import { encodePayload } from "../common/payloads";
 
 type Scalar = string | number | boolean | null;
 

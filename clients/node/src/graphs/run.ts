@@ -1,10 +1,10 @@
 import { status } from "@grpc/grpc-js";
-import { AnvilError } from "../errors";
-import type { Job } from "../job";
-import { readChildren } from "../jobs/lookup";
-import { decodePayload, encodePayload, type Untyped } from "../payloads";
+import { AnvilError } from "../common/errors";
+import { decodePayload, encodePayload, type Untyped } from "../common/payloads";
+import type { Job } from "../jobs/job";
+import { readChildren } from "../queries/lookup";
+import type { WaitOptions } from "../queries/wait";
 import type { Connection } from "../transport/connection";
-import type { WaitOptions } from "../wait";
 import { mapShape, type Shape } from "./pipelines";
 
 /** A graph that has been added. */

@@ -1,5 +1,5 @@
 import type { AnvilMQAdapter } from "../bull-board";
-import type { Untyped } from "../payloads";
+import type { Untyped } from "../common/payloads";
 import type { Queue } from "./queue";
 
 export interface GroupMQBullBoardAdapterOptions {

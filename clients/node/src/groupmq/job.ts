@@ -1,5 +1,5 @@
-import type { Job as ClientJob } from "../job";
-import type { Untyped } from "../payloads";
+import type { Untyped } from "../common/payloads";
+import type { Job as ClientJob } from "../jobs/job";
 import { toMaxAttempts } from "./options";
 import type { Queue } from "./queue";
 

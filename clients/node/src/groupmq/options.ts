@@ -1,6 +1,4 @@
-import { BACKOFF_HEADER, type JobsOptions } from "../job-options";
-import type { Untyped } from "../payloads";
-import type { BaseOptions } from "../transport/settings";
+import type { Untyped } from "../common/payloads";
 import {
   anything,
   type Check,
@@ -13,7 +11,9 @@ import {
   integer,
   shape,
   text,
-} from "../validation";
+} from "../common/validation";
+import { BACKOFF_HEADER, type JobsOptions } from "../producer/job-options";
+import type { BaseOptions } from "../transport/settings";
 import type { ReservedJob } from "./job";
 import type { Queue } from "./queue";
 

@@ -1,15 +1,15 @@
 import { createHash } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { escapeName } from "../bullmq/client";
-import { hasReason, ignoreNotFound } from "../errors";
+import { hasReason, ignoreNotFound } from "../common/errors";
+import { toBrokerName } from "../common/names";
+import type { Untyped } from "../common/payloads";
+import { delayMs, oneOf } from "../common/validation";
 import * as api from "../generated/api";
-import { Job as ClientJob, type JobState, STATES, toStateName } from "../job";
-import { BACKOFF_HEADER, type JobsOptions, toDelay } from "../job-options";
-import { findJob } from "../jobs/lookup";
-import type { Untyped } from "../payloads";
+import { Job as ClientJob, type JobState, STATES, toStateName } from "../jobs/job";
+import { BACKOFF_HEADER, type JobsOptions, toDelay } from "../producer/job-options";
+import { findJob } from "../queries/lookup";
 import { Queue as ClientQueue } from "../queue";
-import { toBrokerName } from "../queues/names";
-import { delayMs, oneOf } from "../validation";
 import type { WorkerOptions as ClientWorkerOptions } from "../worker/options";
 import { Job, type ReservedJob, type Status, toReservedJob } from "./job";
 import {

@@ -1,6 +1,6 @@
 import { randomUUID } from "node:crypto";
-import { UnrecoverableError } from "../errors";
-import type { Job } from "../job";
+import { UnrecoverableError } from "../common/errors";
+import type { Job } from "../jobs/job";
 import type { WorkerOptions } from "../worker/options";
 import { Worker } from "../worker/worker";
 

@@ -1,7 +1,7 @@
 import { EventEmitter } from "node:events";
-import type { Job as ClientJob } from "../job";
-import { encodePayload, type Untyped } from "../payloads";
-import { duration } from "../validation";
+import { encodePayload, type Untyped } from "../common/payloads";
+import { duration } from "../common/validation";
+import type { Job as ClientJob } from "../jobs/job";
 import { Worker as ClientWorker } from "../worker/worker";
 import { Job, type ReservedJob, toReservedJob } from "./job";
 import { type AddOptions, checkWorkerOptions, defaultBackoff, type WorkerOptions } from "./options";

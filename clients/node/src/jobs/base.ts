@@ -1,16 +1,16 @@
 import { status } from "@grpc/grpc-js";
-import { type Emitter, notify } from "../async";
-import { AnvilError, describeFailure, describeReason, ignoreNotFound } from "../errors";
+import { type Emitter, notify } from "../common/async";
+import { AnvilError, describeFailure, describeReason, ignoreNotFound } from "../common/errors";
+import type { Init } from "../common/payloads";
+import { decodeLeniently, decodePayload, encodePayload, toJson, type Untyped } from "../common/payloads";
+import { boolean, check, delayMs, oneOf, shape } from "../common/validation";
 import * as api from "../generated/api";
-import { JOB_FIELDS, type JobsOptions, toDelay } from "../job-options";
-import { decodeLeniently, decodePayload, encodePayload, toJson, type Untyped } from "../payloads";
 import type { FlowJob } from "../producer/flow-nodes";
-import type { Init } from "../transport/codec";
+import { JOB_FIELDS, type JobsOptions, toDelay } from "../producer/job-options";
+import { isFinished, readChildren, readJob } from "../queries/lookup";
 import type { Connection } from "../transport/connection";
-import { boolean, check, delayMs, oneOf, shape } from "../validation";
-import { type Attempt, claimedAttempts } from "../worker/attempt";
+import { type Attempt, claimedAttempts } from "./attempt";
 import { checkCheckpointName, Replay, type SignalWaitOptions } from "./durable";
-import { isFinished, readChildren, readJob } from "./lookup";
 import { Reporter } from "./reporter";
 
 export type JobProgress = string | boolean | number | object;

@@ -1,19 +1,19 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { setImmediate as nextIteration } from "node:timers/promises";
 import { status } from "@grpc/grpc-js";
-import { Operations } from "../async";
-import { AnvilError, describeReason, hasReason, UnrecoverableError } from "../errors";
+import { Operations } from "../common/async";
+import { AnvilError, describeReason, hasReason, UnrecoverableError } from "../common/errors";
+import type { Init } from "../common/payloads";
+import { decodePayload, encodePayload } from "../common/payloads";
+import { callable, check, delayMs, shape } from "../common/validation";
 import * as api from "../generated/api";
-import { toDelay } from "../job-options";
-import { decodePayload, encodePayload } from "../payloads";
 import { Batcher } from "../producer/batcher";
 import { type FlowJob, type FlowNode, toNode } from "../producer/flow-nodes";
-import type { Init } from "../transport/codec";
+import { toDelay } from "../producer/job-options";
+import { readChildren } from "../queries/lookup";
 import type { Connection } from "../transport/connection";
 import { specFeatures } from "../transport/features";
-import { callable, check, delayMs, shape } from "../validation";
-import type { Attempt } from "../worker/attempt";
-import { readChildren } from "./lookup";
+import type { Attempt } from "./attempt";
 
 export interface SignalWaitOptions {
   /** Milliseconds after which the wait returns null. Without it, the job waits indefinitely. */

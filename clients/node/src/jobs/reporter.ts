@@ -1,12 +1,12 @@
 import { setImmediate as nextIteration } from "node:timers/promises";
-import { Deferred } from "../async";
-import { hasReason, isTransient } from "../errors";
+import { Deferred } from "../common/async";
+import { hasReason, isTransient } from "../common/errors";
+import type { Init } from "../common/payloads";
+import { truncate } from "../common/payloads";
 import type { JobLogLine } from "../generated/api";
-import { truncate } from "../payloads";
 import { chunks } from "../transport/batches";
-import type { Init } from "../transport/codec";
 import type { Connection } from "../transport/connection";
-import type { Attempt } from "../worker/attempt";
+import type { Attempt } from "./attempt";
 
 const MAX_PROGRESS_BYTES = 64 << 10;
 const MAX_LINE_LENGTH = 4 << 10;

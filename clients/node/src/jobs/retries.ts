@@ -1,5 +1,5 @@
-import { Semaphore } from "../async";
-import { hasReason, ignoreNotFound } from "../errors";
+import { Semaphore } from "../common/async";
+import { hasReason, ignoreNotFound } from "../common/errors";
 import type { Connection } from "../transport/connection";
 
 const takeovers = new Semaphore(1);

@@ -1,13 +1,13 @@
 import { randomUUID } from "node:crypto";
-import { Operations } from "../async";
-import { AnvilError, closedError, isTransient } from "../errors";
+import { Operations } from "../common/async";
+import { AnvilError, closedError, isTransient } from "../common/errors";
 import { type AddJobStreamResponse, Atomicity, type EarlierJob, type Job, JobView, MatchedBy } from "../generated/api";
-import { estimateSize, type Spec } from "../job-options";
 import { MAX_BATCH_ITEMS, takeBatch } from "../transport/batches";
 import type { Request } from "../transport/codec";
 import type { Connection, Stream } from "../transport/connection";
 import { missingFeature, specFeatures } from "../transport/features";
 import { Batcher, type Entry } from "./batcher";
+import { estimateSize, type Spec } from "./job-options";
 
 const MAX_BULK_BYTES = 8 << 20;
 

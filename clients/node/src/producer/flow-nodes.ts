@@ -1,9 +1,9 @@
 import { randomUUID } from "node:crypto";
+import { toBrokerName } from "../common/names";
+import { anything, array, shape, text } from "../common/validation";
 import type { ChildFailurePolicy } from "../generated/api";
-import { checkJobOptions, estimateSize, type JobsOptions, type Spec, toFailurePolicy, toSpec } from "../job-options";
-import { toBrokerName } from "../queues/names";
 import type { Sized } from "../transport/batches";
-import { anything, array, shape, text } from "../validation";
+import { checkJobOptions, estimateSize, type JobsOptions, type Spec, toFailurePolicy, toSpec } from "./job-options";
 
 export interface FlowJobOptions extends JobsOptions {}
 

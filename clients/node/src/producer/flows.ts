@@ -1,14 +1,14 @@
 import { status } from "@grpc/grpc-js";
-import { Operations } from "../async";
-import { AnvilError, closedError, hasReason, ignoreNotFound, isTransient } from "../errors";
+import { Operations } from "../common/async";
+import { AnvilError, closedError, hasReason, ignoreNotFound, isTransient } from "../common/errors";
+import type { Init } from "../common/payloads";
 import * as api from "../generated/api";
-import type { Spec } from "../job-options";
-import { findJob, readChildren } from "../jobs/lookup";
-import type { Init } from "../transport/codec";
+import { findJob, readChildren } from "../queries/lookup";
 import type { Connection } from "../transport/connection";
 import { specFeatures } from "../transport/features";
 import { Batcher, type Entry } from "./batcher";
 import type { FlowNode } from "./flow-nodes";
+import type { Spec } from "./job-options";
 
 /** A node that the broker has stored. */
 export interface StoredNode {

@@ -1,8 +1,8 @@
+import type { Init } from "../common/payloads";
+import { decodeLeniently, type Untyped } from "../common/payloads";
+import { date, integer, milliseconds, oneOf, shape, text } from "../common/validation";
 import { ConcurrencyPolicy, type Schedule, type Scheduler } from "../generated/api";
-import { type JobsOptions, toTimestamp } from "../job-options";
-import { decodeLeniently, type Untyped } from "../payloads";
-import type { Init } from "../transport/codec";
-import { date, integer, milliseconds, oneOf, shape, text } from "../validation";
+import { type JobsOptions, toTimestamp } from "./job-options";
 
 export const POLICIES = {
   allow: ConcurrencyPolicy.ALLOW,

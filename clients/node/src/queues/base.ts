@@ -1,18 +1,19 @@
 import { status } from "@grpc/grpc-js";
-import { notify } from "../async";
-import { AnvilError, hasReason, ignoreNotFound } from "../errors";
+import { notify } from "../common/async";
+import { AnvilError, hasReason, ignoreNotFound } from "../common/errors";
+import type { Init } from "../common/payloads";
+import { toJson, type Untyped } from "../common/payloads";
+import { anything, check, duration, integer, milliseconds, shape, text } from "../common/validation";
 import * as api from "../generated/api";
-import { type Spec, toDelay } from "../job-options";
 import { checkFinishedState, type FinishedState, type JobProgress } from "../jobs/base";
 import { Reporter } from "../jobs/reporter";
-import { toJson, type Untyped } from "../payloads";
 import { JobProducer } from "../producer/adds";
 import type { FlowNode } from "../producer/flow-nodes";
 import { FlowWriter } from "../producer/flows";
+import { type Spec, toDelay } from "../producer/job-options";
 import { MAX_BATCH_ITEMS } from "../transport/batches";
-import type { Init, Request } from "../transport/codec";
+import type { Request } from "../transport/codec";
 import { specFeatures } from "../transport/features";
-import { anything, check, duration, integer, milliseconds, shape, text } from "../validation";
 import { QueueGetters } from "./getters";
 
 /** Settings that the broker stores. They apply to every client of the queue. */

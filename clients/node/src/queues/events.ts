@@ -1,11 +1,11 @@
 import { EventEmitter } from "node:events";
-import { Deferred, notify, notifyDisconnected } from "../async";
-import { type AnvilError, closedError, describeReason, ignoreNotFound } from "../errors";
+import { Deferred, notify, notifyDisconnected } from "../common/async";
+import { type AnvilError, closedError, describeReason, ignoreNotFound } from "../common/errors";
+import { decodeLeniently, type Untyped } from "../common/payloads";
+import { rejectEvents } from "../common/validation";
 import { type Event, EventKind, FinishReason, JobState, MatchedBy } from "../generated/api";
-import { decodeLeniently, type Untyped } from "../payloads";
 import { Connection } from "../transport/connection";
 import { type BaseOptions, readSettings } from "../transport/settings";
-import { rejectEvents } from "../validation";
 
 const KIND_EVENTS: Partial<Record<EventKind, string>> = {
   [EventKind.ADDED]: "added",

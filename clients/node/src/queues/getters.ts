@@ -1,14 +1,14 @@
 import { EventEmitter } from "node:events";
-import { ignoreNotFound } from "../errors";
+import { ignoreNotFound } from "../common/errors";
+import type { Untyped } from "../common/payloads";
+import { text } from "../common/validation";
 import * as api from "../generated/api";
 import { checkFinishedState, type FinishedState, type JobFields } from "../jobs/base";
-import { findJob } from "../jobs/lookup";
-import type { Untyped } from "../payloads";
+import { findJob } from "../queries/lookup";
 import { MAX_BATCH_ITEMS } from "../transport/batches";
 import type { Request } from "../transport/codec";
 import { Connection } from "../transport/connection";
 import { type BaseOptions, readSettings } from "../transport/settings";
-import { text } from "../validation";
 import { selectRange, toExclusiveEnd } from "./ranges";
 
 /** The states that have a method of their own, such as `getFailed`. */

@@ -1,4 +1,4 @@
-import { integer } from "../validation";
+import { integer } from "../common/validation";
 
 /** Checks a range in which `end` is inclusive and -1 means the last item. */
 export function toExclusiveEnd(start: number, end: number): number {

@@ -1,8 +1,7 @@
 import { BufferReader, type Long, type Namespace, parse, Root, Service, Type } from "protobufjs";
+import type { Init } from "../common/payloads";
 import { type ItemError, type Methods, schema } from "../generated/api";
 
-/** A message to send. Every field is optional. */
-export type Init<T> = T extends Buffer ? T : T extends (infer Item)[] ? Init<Item>[] : { [K in keyof T]?: Init<T[K]> };
 export type Method = keyof Methods;
 export type Request<M extends Method> = Init<Methods[M][0]>;
 export type Response<M extends Method> = Methods[M][1];

@@ -1,7 +1,7 @@
 import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, Metadata, type StatusObject, status } from "@grpc/grpc-js";
-import { AnvilError, closedError, isTransient } from "../errors";
+import { AnvilError, closedError, isTransient } from "../common/errors";
 import { decodeStatus, describeMethod, type Method, type Request, type Response } from "./codec";
 import { type Feature, missingFeature } from "./features";
 import { certificatesVersion, isLocal, readCredentials, readToken, type Settings } from "./settings";

@@ -1,7 +1,7 @@
 import { status } from "@grpc/grpc-js";
-import { AnvilError } from "../errors";
+import { AnvilError } from "../common/errors";
+import type { Init } from "../common/payloads";
 import type { JobPolicy, JobSpec } from "../generated/api";
-import type { Init } from "./codec";
 
 /** The features that older brokers lack, each with what it means to a user of this client. */
 const FEATURES = {

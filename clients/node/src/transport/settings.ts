@@ -1,6 +1,6 @@
 import { readFileSync, statSync } from "node:fs";
 import { type ChannelCredentials, credentials } from "@grpc/grpc-js";
-import { integer, shape, text } from "../validation";
+import { integer, shape, text } from "../common/validation";
 
 /** The broker's address and the client's credentials. Unset options are read from the environment. */
 export interface ConnectionOptions {

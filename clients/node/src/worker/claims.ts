@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import type { Delivery } from "../generated/api";
+import { Attempt, claimedAttempts, type Holder } from "../jobs/attempt";
 import type { Stream } from "../transport/connection";
-import { Attempt, claimedAttempts, type Holder } from "./attempt";
 import type { SessionOptions } from "./session";
 
 /** Claims jobs one at a time for `getNextJob`. Their leases are not renewed automatically. */

@@ -1,10 +1,10 @@
 import { hostname } from "node:os";
+import { anything, boolean, type Check, callable, integer, milliseconds, shape, text } from "../common/validation";
 import { clientVersion } from "../generated/api";
-import { checkRetention, type Retention, toRetention } from "../job-options";
+import type { BackoffStrategy } from "../jobs/attempt";
+import { checkRetention, type Retention, toRetention } from "../producer/job-options";
 import type { Feature } from "../transport/features";
 import type { BaseOptions } from "../transport/settings";
-import { anything, boolean, type Check, callable, integer, milliseconds, shape, text } from "../validation";
-import type { BackoffStrategy } from "./attempt";
 import { POOL_ID, type SessionOptions } from "./session";
 
 export interface WorkerOptions extends BaseOptions {

@@ -1,11 +1,12 @@
-import { AnvilError } from "../errors";
+import { AnvilError } from "../common/errors";
+import type { Init } from "../common/payloads";
 import * as api from "../generated/api";
+import { Attempt, type Holder, NO_RETRY, RENEW_FRACTION } from "../jobs/attempt";
+import { StreamedReports } from "../jobs/reports";
 import { chunks, takeBatch } from "../transport/batches";
-import type { Init, Request } from "../transport/codec";
+import type { Request } from "../transport/codec";
 import type { Connection, Stream } from "../transport/connection";
 import { type Feature, missingFeature } from "../transport/features";
-import { Attempt, type Holder, NO_RETRY, RENEW_FRACTION } from "./attempt";
-import { StreamedReports } from "./reports";
 import { Watchdog } from "./watchdog";
 
 /** A session has a single pool of capacity. */

@@ -1,7 +1,7 @@
 import { MessageChannel, type MessagePort, Worker as Thread } from "node:worker_threads";
 import { source } from "../generated/watchdog";
+import { type Attempt, RENEW_FRACTION } from "../jobs/attempt";
 import type { Settings } from "../transport/settings";
-import { type Attempt, RENEW_FRACTION } from "./attempt";
 
 export interface LeaseUpdate {
   /** Whether these leases replace the earlier ones, which also shows that the event loop is responsive. */

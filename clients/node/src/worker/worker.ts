@@ -1,11 +1,11 @@
-import { notify } from "../async";
-import type { AnvilError } from "../errors";
-import { Job } from "../job";
+import { notify } from "../common/async";
+import type { AnvilError } from "../common/errors";
+import { toBrokerName } from "../common/names";
+import type { Untyped } from "../common/payloads";
+import { callable, checkName, shape, text } from "../common/validation";
+import type { Attempt } from "../jobs/attempt";
 import type { JobFields, JobProgress } from "../jobs/base";
-import type { Untyped } from "../payloads";
-import { toBrokerName } from "../queues/names";
-import { callable, checkName, shape, text } from "../validation";
-import type { Attempt } from "./attempt";
+import { Job } from "../jobs/job";
 import { WorkerBase } from "./base";
 import { WORKER_FIELDS, type WorkerOptions } from "./options";
 

@@ -1,6 +1,5 @@
-import { BackoffKind, ChildFailurePolicy, DeduplicationMode, type JobPolicy, type JobSpec } from "./generated/api";
-import { encodePayload } from "./payloads";
-import type { Init } from "./transport/codec";
+import type { Init } from "../common/payloads";
+import { encodePayload } from "../common/payloads";
 import {
   boolean,
   type Check,
@@ -13,7 +12,8 @@ import {
   shape,
   text,
   textMap,
-} from "./validation";
+} from "../common/validation";
+import { BackoffKind, ChildFailurePolicy, DeduplicationMode, type JobPolicy, type JobSpec } from "../generated/api";
 
 export interface BackoffOptions {
   /** Any other name is passed to the worker's `settings.backoffStrategy`, which computes each delay. */

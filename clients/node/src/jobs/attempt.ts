@@ -7,14 +7,14 @@ import {
   UnrecoverableError,
   WaitingChildrenError,
   WaitingError,
-} from "../errors";
+} from "../common/errors";
+import type { Init } from "../common/payloads";
+import { encodePayload, truncate, type Untyped } from "../common/payloads";
+import { delayMs } from "../common/validation";
 import * as api from "../generated/api";
-import { BACKOFF_HEADER, MAX_BACKOFF_MS, toDelay } from "../job-options";
-import { encodePayload, truncate, type Untyped } from "../payloads";
+import { BACKOFF_HEADER, MAX_BACKOFF_MS, toDelay } from "../producer/job-options";
 import type { Sized } from "../transport/batches";
-import type { Init } from "../transport/codec";
 import type { Connection } from "../transport/connection";
-import { delayMs } from "../validation";
 import type { Report, StreamedReports } from "./reports";
 
 /** Returns the delay before the next attempt in milliseconds, or -1 to fail the job permanently. */

@@ -1,6 +1,6 @@
 import { status } from "@grpc/grpc-js";
-import { FinishReason, type ItemError, type Job, JobState } from "./generated/api";
-import type { Init } from "./transport/codec";
+import { FinishReason, type ItemError, type Job, JobState } from "../generated/api";
+import type { Init } from "./payloads";
 
 /** The broker's field names that differ from this client's option names. */
 const OPTION_NAMES: Record<string, string> = {

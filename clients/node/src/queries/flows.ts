@@ -1,7 +1,7 @@
-import { Semaphore } from "../async";
+import { Semaphore } from "../common/async";
+import { integer, shape, text } from "../common/validation";
 import type * as api from "../generated/api";
 import type { Connection } from "../transport/connection";
-import { integer, shape, text } from "../validation";
 import { findJob, readJob } from "./lookup";
 
 export interface FlowQuery {

@@ -1,7 +1,7 @@
-import { ignoreNotFound } from "../errors";
+import { ignoreNotFound } from "../common/errors";
+import { text } from "../common/validation";
 import * as api from "../generated/api";
 import type { Connection } from "../transport/connection";
-import { text } from "../validation";
 
 const BROKER_ID = /^[0-9A-Z]{26}$/i;
 const CUSTOM_ID = /^\P{Cc}+$/u;

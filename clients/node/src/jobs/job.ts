@@ -1,7 +1,12 @@
 import { status } from "@grpc/grpc-js";
-import { AnvilError } from "./errors";
-import * as api from "./generated/api";
-import type { JobsOptions } from "./job-options";
+import { AnvilError } from "../common/errors";
+import { decodePayload, type Untyped } from "../common/payloads";
+import { boolean, shape } from "../common/validation";
+import * as api from "../generated/api";
+import type { JobsOptions } from "../producer/job-options";
+import { isFinished } from "../queries/lookup";
+import { type WaitOptions, waitForJob } from "../queries/wait";
+import type { Attempt } from "./attempt";
 import {
   checkFinishedState,
   type FinishedState,
@@ -9,12 +14,7 @@ import {
   type JobFields,
   type JobOwner,
   type RetryOptions,
-} from "./jobs/base";
-import { isFinished } from "./jobs/lookup";
-import { decodePayload, type Untyped } from "./payloads";
-import { boolean, shape } from "./validation";
-import { type WaitOptions, waitForJob } from "./wait";
-import type { Attempt } from "./worker/attempt";
+} from "./base";
 
 export const STATES = {
   waiting: api.JobState.WAITING,

@@ -1,6 +1,7 @@
+import type { Init } from "../common/payloads";
 import type { WorkRequestReport, WorkResponseReported } from "../generated/api";
 import { type Sized, takeBatch } from "../transport/batches";
-import type { Init, Request } from "../transport/codec";
+import type { Request } from "../transport/codec";
 
 export type Report = Omit<Init<WorkRequestReport>, "seq">;
 

@@ -2,6 +2,9 @@
 // biome-ignore lint/suspicious/noExplicitAny: Code that is written for BullMQ's default type parameters must compile.
 export type Untyped = any;
 
+/** A message to send. Every field is optional. */
+export type Init<T> = T extends Buffer ? T : T extends (infer Item)[] ? Init<Item>[] : { [K in keyof T]?: Init<T[K]> };
+
 type Replacer = (key: string, value: unknown) => unknown;
 
 export function toJson(value: unknown, path: string, replacer?: Replacer): string {

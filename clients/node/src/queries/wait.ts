@@ -1,11 +1,11 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { status } from "@grpc/grpc-js";
-import { Deferred, Semaphore } from "./async";
-import { AnvilError, closedError, describeFailure, describeReason } from "./errors";
-import { type Event, EventKind, type Job } from "./generated/api";
-import { isFinished } from "./jobs/lookup";
-import type { Connection, Stream } from "./transport/connection";
-import { check, integer, shape } from "./validation";
+import { Deferred, Semaphore } from "../common/async";
+import { AnvilError, closedError, describeFailure, describeReason } from "../common/errors";
+import { check, integer, shape } from "../common/validation";
+import { type Event, EventKind, type Job } from "../generated/api";
+import type { Connection, Stream } from "../transport/connection";
+import { isFinished } from "./lookup";
 
 export interface WaitOptions {
   /** Maximum time to wait, in milliseconds. The job keeps running after a timeout. */
