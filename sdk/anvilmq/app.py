@@ -16,8 +16,8 @@ from anvilmq._codec import Codec, option_values
 from anvilmq._producer.bulks import BATCH_TIMEOUT_S
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq._transport.settings import read_settings
+from anvilmq._worker.execution import Observer
 from anvilmq._worker.hooks import Hook
-from anvilmq._worker.runner import Observer
 from anvilmq.bulk import BulkResult, Progress
 from anvilmq.context import Job
 from anvilmq.durations import Duration

@@ -13,8 +13,8 @@ from anvilmq._producer.client import Client
 from anvilmq._producer.enqueue import EnqueueMiddleware
 from anvilmq._producer.entries import Added, BatchResponse, EncodedJob, read_outcomes
 from anvilmq._transport.iothread import Reply
-from anvilmq._transport.steps import drive as drive  # noqa: PLC0414
-from anvilmq._transport.steps import drive_sync as drive_sync  # noqa: PLC0414
+from anvilmq._transport.routines import drive as drive  # noqa: PLC0414
+from anvilmq._transport.routines import drive_sync as drive_sync  # noqa: PLC0414
 from anvilmq.handles import Handle
 
 R = TypeVar("R")

@@ -18,7 +18,7 @@ from anvilmq._jobs.specs import Spec, enqueuing, require_children
 from anvilmq._jobs.stubs import stub_attempt
 from anvilmq._producer.running_job import RUNNING_JOB
 from anvilmq._transport.iothread import Reply, forbid_on_loop
-from anvilmq._transport.steps import Steps, drive, drive_sync
+from anvilmq._transport.routines import Routine, drive, drive_sync
 from anvilmq.admin import CALL_S
 from anvilmq.flows import Child
 from anvilmq.tooling import proto_values
@@ -344,7 +344,7 @@ class Job(DurableCalls):
 
         return client.io.run(fetch)
 
-    def _add_children(self, children: Mapping[str, Spec[Any]]) -> Steps[dict[str, str]]:
+    def _add_children(self, children: Mapping[str, Spec[Any]]) -> Routine[dict[str, str]]:
         require_children(children)
         if not children:
             return {}

@@ -21,11 +21,11 @@ from anvilmq._codec.option_values import option_error
 from anvilmq._producer.protocols import App
 from anvilmq._version import __version__
 from anvilmq._worker import event_loop, signals
+from anvilmq._worker.execution import Observer
 from anvilmq._worker.hooks import Hook, Lifespan
 from anvilmq._worker.isolation.routing import Router
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.recycling import Recycling, parse_memory
-from anvilmq._worker.runner import Observer
 from anvilmq._worker.runtime import WorkerRuntime
 from anvilmq.durations import Duration
 from anvilmq.jobs import Isolation, Registry, check_isolation

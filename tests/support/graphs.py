@@ -12,7 +12,7 @@ from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, FlowTree, GetFlow, NewNode
 from anvilmq_broker.domain.messages.jobs import DeleteJob, JobRecord, RetryJob
-from anvilmq_broker.domain.messages.long_calls import RunStep
+from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.state import FinishReason
 from anvilmq_broker.gateway import limits
 from anvilmq_broker.gateway.convert.graphs import parse_graph
@@ -70,11 +70,11 @@ def add_graph(store: StoreDriver, *steps: types_pb2.Step) -> RunningGraph:
     return RunningGraph(store, added.roots[0])
 
 
-def run_pending_steps(store: StoreDriver) -> int:
-    """Run the store's pending steps as the engine would, and return their number."""
+def run_deferred_work(store: StoreDriver) -> int:
+    """Run the store's deferred tasks as the engine would, and return their number."""
     count = 0
-    while store.store.has_pending_steps():
-        store.send(RunStep())
+    while store.store.has_deferred_work():
+        store.send(RunDeferred())
         count += 1
     return count
 

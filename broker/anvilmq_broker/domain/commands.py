@@ -63,7 +63,7 @@ Command = (
     | maintenance.FollowClock
     | maintenance.Prune
     | maintenance.Trim
-    | long_calls.RunStep
+    | long_calls.RunDeferred
     | jobs.CancelJob
     | receipts.ReleaseReceipt
     | receipts.DeleteReceipt

@@ -41,7 +41,7 @@ def is_large_add(command: object) -> bool:
     return type(command) is AddJobs and len(command.jobs) > MAX_CHEAP_JOBS
 
 
-def needs_steps(command: AddFlows) -> bool:
+def needs_deferral(command: AddFlows) -> bool:
     """Return whether the flows are too large to insert in one transaction. A single flow is never split."""
     return len(command.flows) > 1 and node_count(command) > MAX_NODES_PER_TRANSACTION
 

@@ -18,7 +18,7 @@ from anvilmq_broker.domain.messages.long_calls import (
     BulkAccepted,
     BulkFinished,
     LongCallOutcome,
-    RunStep,
+    RunDeferred,
 )
 from anvilmq_broker.domain.messages.schedulers import FireDue
 from anvilmq_broker.engine import admission
@@ -34,7 +34,7 @@ _RENDER_POLL_MS: Final = 5
 
 
 class LongCalls:
-    """Holds the requests that wait for their turn, for the store's pending steps, or for a template to be rendered.
+    """Holds the requests that wait for their turn, for the store's deferred tasks, or for a template to be rendered.
 
     The gateways' limits on requests in flight bound these queues.
     """
@@ -43,7 +43,7 @@ class LongCalls:
         self._store = store
         self._clock = clock
         self._telemetry = telemetry
-        self._next_step_ms = 0.0
+        self._next_task_ms = 0.0
         self._renderer = store.offload = renderer
         self._expensive: deque[Item] = deque()
         self._unrendered: deque[Item] = deque()
@@ -59,26 +59,26 @@ class LongCalls:
         """Return how long the loop can sleep, up to `longest_ms`."""
         if self._expensive or self._unblocked:
             return 0
-        if self._store.has_pending_steps():
-            longest_ms = min(longest_ms, max(0.0, self._next_step_ms - self._clock.monotonic_ms()))
+        if self._store.has_deferred_work():
+            longest_ms = min(longest_ms, max(0.0, self._next_task_ms - self._clock.monotonic_ms()))
         if self._renderer is not None and self._unrendered:
             return min(longest_ms, _RENDER_POLL_MS) if self._renderer.is_running else 0
         return longest_ms
 
     def divert(self, items: list[Item]) -> list[Item]:
         """Set aside the commands that are expensive or must wait, and return the others."""
-        ready, has_steps = [], self._store.has_pending_steps()
+        ready, has_tasks = [], self._store.has_deferred_work()
         for item in items:
             if costs.is_expensive(item.command):
                 self._expensive.append(item)
-            elif not (has_steps and self._block(item)):
+            elif not (has_tasks and self._block(item)):
                 ready.append(item)
         return ready
 
-    def pause_steps(self, iteration: Iteration) -> None:
-        """Remove the pending step from a batch that did not fit on the disk, so that the rest can free some space."""
-        self._next_step_ms = self._clock.monotonic_ms() + admission.RETRY_WRITES_MS
-        iteration.items = [item for item in iteration.items if not isinstance(item.command, RunStep)]
+    def pause_deferred_work(self, iteration: Iteration) -> None:
+        """Remove the deferred task from a batch that did not fit on the disk, so that the rest can free some space."""
+        self._next_task_ms = self._clock.monotonic_ms() + admission.RETRY_WRITES_MS
+        iteration.items = [item for item in iteration.items if not isinstance(item.command, RunDeferred)]
         self._blocked, self._blocked_sequences = admission.reject_writes(iteration, self._blocked), set()
 
     def take_unblocked(self, *, only_oldest: bool = True) -> list[Item]:
@@ -98,9 +98,9 @@ class LongCalls:
         return [item]
 
     def take_expensive(self, in_time: Callable[[], bool]) -> Iterator[Item]:
-        """Yield one pending step, and then expensive commands until the time is up. They must end the batch."""
-        if self._store.has_pending_steps() and self._clock.monotonic_ms() >= self._next_step_ms:
-            yield Item(None, 0, RunStep())
+        """Yield one deferred task, and then expensive commands until the time is up. They must end the batch."""
+        if self._store.has_deferred_work() and self._clock.monotonic_ms() >= self._next_task_ms:
+            yield Item(None, 0, RunDeferred())
         while self._expensive:
             item = self._expensive.popleft()
             if not self._block(item):

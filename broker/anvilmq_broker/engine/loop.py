@@ -214,7 +214,7 @@ class Engine:
         if self._try_transact(iteration, self._chunks(iteration)):
             return
         self._telemetry.storage_full()
-        self._long_calls.pause_steps(iteration)
+        self._long_calls.pause_deferred_work(iteration)
         iteration.items = admission.reject_adds(iteration, iteration.items)
         if self._try_transact(iteration, [iteration.items]):
             return

@@ -25,7 +25,7 @@ from anvilmq_broker.domain.messages.deduplication import (
 from anvilmq_broker.domain.messages.events import Position
 from anvilmq_broker.domain.messages.flows import AddFlows, CancelFlow, MergeFlow, RetryFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, RetryJob
-from anvilmq_broker.domain.messages.long_calls import RunStep
+from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune, Reap, Trim
 from anvilmq_broker.domain.messages.owners import ReleaseDefinition
 from anvilmq_broker.domain.messages.queues import ApplyQueue, LimitQueue, ResetQueue, UpdateQueue
@@ -41,12 +41,12 @@ from anvilmq_broker.domain.messages.schedulers import (
 from anvilmq_broker.domain.messages.templates import DeleteTemplate, RunTemplate, UpsertTemplate
 from anvilmq_broker.domain.messages.workers import HandlerLimits
 from anvilmq_broker.store import protocol, retention_timers
-from anvilmq_broker.store.handlers.adding import deduplicated_adds
+from anvilmq_broker.store.handlers.adding import adds
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.common import receipts, removals, reservations
 from anvilmq_broker.store.handlers.durable import step_results, suspensions
-from anvilmq_broker.store.handlers.flows import flows, merges, steps, templates
-from anvilmq_broker.store.handlers.graphs import approvals, progress
+from anvilmq_broker.store.handlers.flows import deferred, flows, merges, templates
+from anvilmq_broker.store.handlers.graphs import progress, signal_routing
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.maintenance import clock_steps, pruning
 from anvilmq_broker.store.handlers.managing import cancellations, edits, group_controls, retries
@@ -70,19 +70,19 @@ def _each(handle: Callable[[Transaction, Any], Applied]) -> Handler:
 
 
 _HANDLERS: dict[type, Handler] = {
-    AddJobs: deduplicated_adds.add_jobs,
+    AddJobs: adds.add_jobs,
     ReleaseDeduplication: _each(reservations.release),
     Claim: _each(claims.claim_for_caller),
     Settle: settlements.settle,
     Report: reports.report,
     SaveSteps: step_results.save,
-    SendSignal: _each(approvals.send_signal),
+    SendSignal: _each(signal_routing.send_signal),
     Reap: timeouts.reap,
     FollowClock: clock_steps.follow,
     CancelJob: _each(cancellations.cancel_job),
     ReleaseReceipt: receipts.release_receipt,
     DeleteReceipt: receipts.delete_receipt,
-    RunStep: _each(steps.run_next),
+    RunDeferred: _each(deferred.run_next),
     Prune: pruning.prune,
     Trim: _each(pruning.trim),
     RetryJob: _each(retries.retry_job),

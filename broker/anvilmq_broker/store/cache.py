@@ -14,7 +14,7 @@ from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.domain.timers import Timers
-from anvilmq_broker.store.pending_steps import PendingSteps
+from anvilmq_broker.store.deferred_work import DeferredWork
 from anvilmq_broker.store.rows.bookkeeping import Response, Unfolded
 from anvilmq_broker.store.schema import counter_of, queue_of
 
@@ -88,7 +88,7 @@ class Staged(msgspec.Struct):
     next_front: int
     next_event: int
     next_queue: int
-    steps: PendingSteps
+    deferred: DeferredWork
     suspects_from: dict[tuple[int, int], int]
     pinned: int = 0
     new: dict[str, Queue] = {}
@@ -158,7 +158,7 @@ class Cache:
         self.next_front = next_front
         self.next_event = next_event
         self.next_queue = 1
-        self.steps = PendingSteps()
+        self.deferred = DeferredWork()
         self.suspects_from: dict[tuple[int, int], int] = {}
         self.pinned = 0
         self.queues: dict[str, Queue] = {}
@@ -183,7 +183,7 @@ class Cache:
             self.next_front,
             self.next_event,
             self.next_queue,
-            self.steps,
+            self.deferred,
             self.suspects_from,
             self.pinned,
         )
@@ -195,7 +195,7 @@ class Cache:
         self.next_number = staged.next_number
         self.next_front = staged.next_front
         self.next_event = staged.next_event
-        self.steps = staged.steps
+        self.deferred = staged.deferred
         self.suspects_from = staged.suspects_from
         self.pinned = staged.pinned
         for queue in staged.new.values():

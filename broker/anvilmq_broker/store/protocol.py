@@ -409,8 +409,8 @@ class Store(Protocol):
     def get_jobs(self, queries: Sequence[GetJob], now_ms: int) -> Sequence[QueryResult]:
         """Like `query`, for several jobs. This costs less than a query for each."""
 
-    def has_pending_steps(self) -> bool:
-        """Return whether a committed command has left work for RunStep."""
+    def has_deferred_work(self) -> bool:
+        """Return whether a committed command has left work for RunDeferred."""
 
     def must_wait(self, command: Command) -> bool:
         """Return whether the command must not run until the current bulk add has finished. See also BLOCKED."""

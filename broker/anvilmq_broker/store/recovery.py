@@ -49,7 +49,7 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
     for queue_id, name, controls in queue_rows.load_all(db):
         cache.add_queue(queue := Queue(queue_id, name, find_next_ready_at(db, queue_id)))
         cache.set_controls(queue, controls)
-    cache.steps = cache.steps.load(db)
+    cache.deferred = cache.deferred.load(db)
     cache.counts = dict(db.run("all_counts"))
     cache.group_counts = dict(db.run("all_group_counts"))
     pinned_counters = {schema.pinned_counter(state) for state in TERMINAL}

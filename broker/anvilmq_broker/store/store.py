@@ -95,11 +95,11 @@ class SqlStore:
             raise RuntimeError("cannot run a query while a batch is open")
         return db
 
-    def has_pending_steps(self) -> bool:
-        return bool(self.cache.steps.by_id)
+    def has_deferred_work(self) -> bool:
+        return bool(self.cache.deferred.by_id)
 
     def must_wait(self, command: Command) -> bool:
-        return conflicts.must_wait(self.cache.steps, command)
+        return conflicts.must_wait(self.cache.deferred, command)
 
     def counts(self) -> dict[tuple[str, int], int]:
         return self.cache.job_counts()

@@ -12,7 +12,7 @@ from anvilmq._jobs import flow_calls
 from anvilmq._jobs.specs import JobRef, Spec, not_a_spec_error
 from anvilmq._producer.protocols import JobType
 from anvilmq._transport.iothread import forbid_on_loop
-from anvilmq._transport.steps import Steps, drive, drive_sync
+from anvilmq._transport.routines import Routine, drive, drive_sync
 from anvilmq.durations import Duration
 from anvilmq.flows import FlowHandle
 from anvilmq.graphs import Graph, Pipeline, Shape, Step
@@ -88,7 +88,7 @@ class _PipelineHandle(FlowHandle[Any]):
         forbid_on_loop("result")
         return drive_sync(self._decode(super().result_sync(timeout=timeout)))
 
-    def _decode(self, results: Mapping[str, Any]) -> Steps[Any]:
+    def _decode(self, results: Mapping[str, Any]) -> Routine[Any]:
         values = {name: (msgspec.json.encode(value), _codec.JSON) for name, value in results.items()}
         if any(name not in values for name in _names(self._shape)):
             # The root omits results that are too large or are not JSON.

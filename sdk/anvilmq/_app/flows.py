@@ -13,7 +13,7 @@ from anvilmq._app.flow_plans import Flow
 from anvilmq._jobs import flow_calls, flow_templates
 from anvilmq._jobs.specs import enqueuing, require_children
 from anvilmq._transport.iothread import forbid_on_loop
-from anvilmq._transport.steps import Steps, drive, drive_sync
+from anvilmq._transport.routines import Routine, drive, drive_sync
 from anvilmq.durations import Duration
 from anvilmq.flows import FlowHandle, Merged
 from anvilmq.graphs import Graph, Pipeline
@@ -212,7 +212,7 @@ class FlowCalls(AppConnection):
         """
         return FlowHandle(root, flow_id)
 
-    def _add_flow(self, flow: Flow, timeout: Duration | None) -> Steps[FlowHandle[Any]]:
+    def _add_flow(self, flow: Flow, timeout: Duration | None) -> Routine[FlowHandle[Any]]:
         plan, request = flow_plans.plan(flow), flow_service_pb2.AddFlowRequest()
         with enqueuing(self.middleware, "add_flow", plan.specs) as (call, specs):
             plan.put(request.root, specs)
@@ -220,7 +220,7 @@ class FlowCalls(AppConnection):
             call.job_ids = [added.flow_id] * len(specs)
         return plan.handle(self._ref_of, *added)
 
-    def _add_flow_bulk(self, flows: Sequence[Flow], timeout: Duration | None) -> Steps[list[FlowHandle[Any]]]:
+    def _add_flow_bulk(self, flows: Sequence[Flow], timeout: Duration | None) -> Routine[list[FlowHandle[Any]]]:
         if not flows:
             return []
         plans, request = [flow_plans.plan(flow) for flow in flows], flow_service_pb2.AddFlowBulkRequest()
@@ -235,7 +235,7 @@ class FlowCalls(AppConnection):
 
     def _add_flow_merge(
         self, under: JobRef[Any, Any], key: str, children: Mapping[str, Spec[Any]], timeout: Duration | None
-    ) -> Steps[Merged]:
+    ) -> Routine[Merged]:
         require_children(children)
         with enqueuing(self.middleware, "add_flow_merge", list(children.values())) as (call, specs):
             request = flow_calls.merge_by_key(under, key, dict(zip(children, specs, strict=True)))
@@ -245,7 +245,7 @@ class FlowCalls(AppConnection):
 
     def _run_template(
         self, name: str, parameters: Mapping[str, Any] | None, run_key: str | None, headers: Mapping[str, str] | None
-    ) -> Steps[FlowHandle[Any]]:
+    ) -> Routine[FlowHandle[Any]]:
         with enqueuing(self.middleware, "run_template", ()) as (call, _):
             headers = {**call.headers, **(headers or {})}
             root, existing = yield self.client.run(flow_calls.run_template, name, parameters, run_key, headers)

@@ -19,7 +19,7 @@ from anvilmq._jobs.attempts import Attempt
 from anvilmq._jobs.replay import Replay
 from anvilmq._jobs.specs import Spec, enqueuing, require_children
 from anvilmq._transport.iothread import forbid_on_loop
-from anvilmq._transport.steps import Steps, drive, drive_sync
+from anvilmq._transport.routines import Routine, drive, drive_sync
 from anvilmq.durations import Duration
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
@@ -208,7 +208,7 @@ class DurableCalls:
         finally:
             _CURRENT_STEP.reset(token)
 
-    def _save(self, name: str, value: object, result_type: Any) -> Steps[wire.StepResult]:
+    def _save(self, name: str, value: object, result_type: Any) -> Routine[wire.StepResult]:
         attempt = self._attempt
         encoder = CheckedEncoder("result", f"a step of {attempt.delivery.name}", lambda: result_type, strict=False)
         try:
@@ -243,17 +243,17 @@ class DurableCalls:
         self._reserve(name)
         return self._replay.find(kind, name)
 
-    def _suspend(self, wait: wire.Wait) -> Steps[Any]:
+    def _suspend(self, wait: wire.Wait) -> Routine[Any]:
         self._replay.waits.append(wait)
         yield from self._replay.suspend()
 
-    def _sleep(self, name: str, duration: Duration) -> Steps[None]:
+    def _sleep(self, name: str, duration: Duration) -> Routine[None]:
         wait = wire.Wait(kind=types.CHECKPOINT_KIND_SLEEP, duration_ms=self._checked(durations.parse_ms, duration))
         if not _has_ended(self._begin_wait(wait.kind, name)):
             wait.name = name
             yield from self._suspend(wait)
 
-    def _wait_for_signal(self, signal: str, value_type: Any, timeout: Duration | None, name: str) -> Steps[Any]:
+    def _wait_for_signal(self, signal: str, value_type: Any, timeout: Duration | None, name: str) -> Routine[Any]:
         timeout_ms = None if timeout is None else self._checked(durations.parse_ms, timeout)
         stored = self._begin_wait(types.CHECKPOINT_KIND_SIGNAL_WAIT, name)
         if stored is not None and stored.status == types.CHECKPOINT_STATUS_TIMED_OUT:
@@ -263,7 +263,7 @@ class DurableCalls:
         wait = wire.Wait(kind=types.CHECKPOINT_KIND_SIGNAL_WAIT, name=name, signal=signal, duration_ms=timeout_ms)
         return (yield from self._suspend(wait))
 
-    def _call(self, name: str, spec: Spec[T]) -> Steps[T]:
+    def _call(self, name: str, spec: Spec[T]) -> Routine[T]:
         self._checked(require_children, {name: spec})
         stored, replay = self._begin_wait(types.CHECKPOINT_KIND_CALL, name), self._replay
         client = self._attempt.definition.app.client
@@ -285,7 +285,7 @@ class DurableCalls:
                 raise flow_calls.child_error(child)
         return cast("T", (yield from self._suspend(wire.Wait(kind=types.CHECKPOINT_KIND_CALL, name=name))))
 
-    def _add_call(self, name: str, spec: Spec[Any]) -> Steps[None]:
+    def _add_call(self, name: str, spec: Spec[Any]) -> Routine[None]:
         attempt = self._attempt
         app, lease = attempt.definition.app, types.Lease(job_id=attempt.job_id, lease_token=attempt.token)
         with self._replay.running(), enqueuing(app.middleware, "add_children", [spec]) as (enqueue, (prepared,)):
@@ -299,7 +299,7 @@ class DurableCalls:
             enqueue.job_ids = [child.job_id for child in response.children]
 
 
-async def _after_siblings(steps: Steps[T]) -> T:
+async def _after_siblings(steps: Routine[T]) -> T:
     """Let the other tasks of a `gather` or task group start their steps first, so that a suspension waits for them."""
     await asyncio.sleep(0)
     return await drive(steps)

@@ -9,7 +9,7 @@ from concurrent import futures
 
 from anvilmq._transport import threads
 from anvilmq._transport.iothread import Reply
-from anvilmq._transport.steps import Steps
+from anvilmq._transport.routines import Routine
 from anvilmq_proto.v1 import flow_service_pb2
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
@@ -81,7 +81,7 @@ class Replay:
                 with contextlib.suppress(futures.InvalidStateError):
                     future.set_result(None)
 
-    def suspend(self) -> Steps[None]:
+    def suspend(self) -> Routine[None]:
         """Wait until no step is running, and then raise Suspended."""
         while True:
             with self._lock:

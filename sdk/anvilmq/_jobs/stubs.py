@@ -14,7 +14,7 @@ from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._jobs.attempts import Attempt, Cause
 from anvilmq._jobs.replay import Replay
 from anvilmq._transport.iothread import Reply
-from anvilmq._transport.steps import Steps
+from anvilmq._transport.routines import Routine
 from anvilmq_proto.v1 import flow_service_pb2 as flow
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as work
@@ -65,7 +65,7 @@ class _StubReplay(Replay):
             return types.Checkpoint(kind=kind, name=name, status=types.CHECKPOINT_STATUS_DONE)
         return super().find(kind, name)
 
-    def suspend(self) -> Steps[None]:
+    def suspend(self) -> Routine[None]:
         """Return at once, which makes a wait for a missing signal return None."""
         yield from ()
 

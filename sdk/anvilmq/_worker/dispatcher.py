@@ -18,14 +18,14 @@ from anvilmq._producer.protocols import RunnableJob
 from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io
 from anvilmq._worker import logs, settlements
+from anvilmq._worker.execution import AttemptExecutor
+from anvilmq._worker.frames import PendingSettlement
 from anvilmq._worker.handler_options import OptionCheck
 from anvilmq._worker.handlers import Handlers
 from anvilmq._worker.hung import HungHandlers
 from anvilmq._worker.isolation.routing import IsolatedJob
-from anvilmq._worker.outbox import PendingSettlement
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.recycling import Recycling
-from anvilmq._worker.runner import Runner
 from anvilmq._worker.session import Session
 from anvilmq._worker.watchdog import Watchdog
 from anvilmq_proto.v1 import types_pb2 as types
@@ -77,13 +77,13 @@ class Dispatcher:
         self._forced = False
         self._timer: Timer | None = None
         self._session: Session
-        self._runner: Runner
+        self._executor: AttemptExecutor
         self._handlers: Handlers
         self._grace_s = 0.0
 
-    def start(self, session: Session, runner: Runner, handlers: Handlers, grace_s: float) -> None:
+    def start(self, session: Session, executor: AttemptExecutor, handlers: Handlers, grace_s: float) -> None:
         """Open the session. `grace_s` applies if the broker requests a shutdown."""
-        self._session, self._runner, self._handlers, self._grace_s = session, runner, handlers, grace_s
+        self._session, self._executor, self._handlers, self._grace_s = session, executor, handlers, grace_s
         self.watchdog = Watchdog(handlers.post, handlers.stack)
         self.hung = HungHandlers(handlers, self.watchdog, self._max_hung)
         session.start()
@@ -231,7 +231,7 @@ class Dispatcher:
         self._end_unstarted(attempt, settlements.release(attempt, reason, delay_ms=delay_ms))
 
     def _end_unstarted(self, attempt: Attempt, ending: AttemptResult) -> None:
-        self._runner.end_unstarted(attempt, ending)
+        self._executor.end_unstarted(attempt, ending)
         self.ended()
 
     def _release_unknown(self, delivery: wire.Delivery, now: float) -> None:

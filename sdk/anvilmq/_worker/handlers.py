@@ -21,8 +21,8 @@ from typing import Any, cast
 from anvilmq._jobs.attempts import Attempt
 from anvilmq._producer.protocols import RunnableJob
 from anvilmq._transport.iothread import Mailbox
+from anvilmq._worker.execution import AttemptExecutor, RunElsewhere
 from anvilmq._worker.isolation.routing import IsolatedJob
-from anvilmq._worker.runner import RunElsewhere, Runner
 
 
 class Handlers:
@@ -33,11 +33,11 @@ class Handlers:
     """
 
     def __init__(
-        self, runner: Runner, notify_finished: Callable[[], None], run_isolated: RunElsewhere | None = None
+        self, executor: AttemptExecutor, notify_finished: Callable[[], None], run_isolated: RunElsewhere | None = None
     ) -> None:
         self._run_isolated = run_isolated
         self.loop = asyncio.get_running_loop()
-        self._runner = runner
+        self._executor = executor
         self._notify_finished = notify_finished
         self._mailbox = Mailbox(self.loop)
         self.threads = Threads(self._run_sync)
@@ -114,7 +114,7 @@ class Handlers:
         self, attempts: Iterator[Attempt], task: asyncio.Task[None], *, shared_task: bool
     ) -> Awaitable[None] | None:
         """Run attempts until one suspends, and return an awaitable that resumes it."""
-        run, new_context = self._runner.run, self._context.copy
+        run, new_context = self._executor.run, self._context.copy
         # Flushing at the end of this call saves a loop iteration.
         owns_flush = shared_task and not self._flush_scheduled
         self._flush_scheduled |= owns_flush
@@ -166,9 +166,9 @@ class Handlers:
         """Run a sync handler and return the next attempt for this thread, if any."""
         attempt.thread_id, context = threading.get_ident(), self._context.copy()
         if self._run_isolated is not None and isinstance(attempt.definition, IsolatedJob):
-            successor = context.run(self._runner.run_isolated, attempt, self._run_isolated, self._notify_finished)
+            successor = context.run(self._executor.run_isolated, attempt, self._run_isolated, self._notify_finished)
         else:
-            successor = context.run(self._runner.run_sync, attempt)
+            successor = context.run(self._executor.run_sync, attempt)
         self._notify_finished()
         if successor is None or not successor.definition.is_async:
             return successor

@@ -10,6 +10,7 @@ from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import RunnableJob
 from anvilmq._transport.iothread import Reply
 from anvilmq._worker.dispatcher import Dispatcher
+from anvilmq._worker.execution import AttemptExecutor, Observer, RunElsewhere
 from anvilmq._worker.handler_options import OptionCheck, declare_limits
 from anvilmq._worker.handlers import Handlers
 from anvilmq._worker.logs import AttemptLog
@@ -17,7 +18,6 @@ from anvilmq._worker.metrics import Metrics
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.probes import HttpServer
 from anvilmq._worker.recycling import Recycling
-from anvilmq._worker.runner import Observer, RunElsewhere, Runner
 from anvilmq._worker.session import Session
 from anvilmq.jobs import Registry
 from anvilmq.middleware import Middleware
@@ -75,7 +75,7 @@ class WorkerRuntime:
             hung_handlers=lambda: self.dispatcher.hung.count(),  # noqa: PLW0108 - the attribute is set at start
         )
         loop = asyncio.get_running_loop()
-        self._runner = Runner(
+        self._executor = AttemptExecutor(
             codec=codec,
             settle=self.session.end,
             observers=(AttemptLog(), *((self.metrics,) if http else ()), *observers),
@@ -83,7 +83,7 @@ class WorkerRuntime:
             middleware=middleware,
             run_task=lambda coroutine: loop.call_soon_threadsafe(loop.create_task, coroutine),
         )
-        self.handlers = Handlers(self._runner, self.dispatcher.ended, run_isolated)
+        self.handlers = Handlers(self._executor, self.dispatcher.ended, run_isolated)
         self.http = (
             HttpServer(http, ready=self._is_ready, metrics=self.metrics.text, problem=self._problem) if http else None
         )
@@ -102,7 +102,7 @@ class WorkerRuntime:
     async def _start(self) -> None:
         if self.http is not None:
             await self.http.start()
-        self.dispatcher.start(self.session, self._runner, self.handlers, self._grace_s)
+        self.dispatcher.start(self.session, self._executor, self.handlers, self._grace_s)
         self._started = True
         if self._drain_requested:
             self._drain()

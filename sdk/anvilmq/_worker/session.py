@@ -18,8 +18,8 @@ from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
 from anvilmq._transport import Transport, method, retry, waiters
 from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io, Reply
+from anvilmq._worker.frames import FrameBuffer, PendingSettlement
 from anvilmq._worker.leases import Lease, LeaseTable
-from anvilmq._worker.outbox import Outbox, PendingSettlement
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.reconnect import Reconnect
 from anvilmq._worker.step_saves import PendingStep
@@ -114,7 +114,7 @@ class Session:
         self._identity = identity
         self._pools = {slots.pool_id: slots for slots in pools}
         self._listener = listener
-        self._outbox = Outbox()
+        self._buffer = FrameBuffer()
         self._stream: _StreamState | None = None
         self._inbox: deque[Callable[[], None] | tuple[Attempt, AttemptResult]] = deque()
         self._flush_scheduled = False
@@ -171,12 +171,12 @@ class Session:
     @property
     def ready(self) -> bool:
         """Whether the session is open and accepting jobs."""
-        return self._stream is not None and self._stream.opened and not self._outbox.draining
+        return self._stream is not None and self._stream.opened and not self._buffer.draining
 
     @property
     def unsettled(self) -> int:
         """The number of job outcomes that the broker has not acknowledged."""
-        return self._outbox.unsettled + len(self._postponed) + len(self._inbox)
+        return self._buffer.unsettled + len(self._postponed) + len(self._inbox)
 
     def wake(self) -> None:
         """Wake the writer to check for messages to send."""
@@ -185,8 +185,8 @@ class Session:
 
     def drain(self) -> None:
         """Stop requesting jobs. The session still renews leases and reports outcomes."""
-        if not self._outbox.draining:
-            self._outbox.drain()
+        if not self._buffer.draining:
+            self._buffer.drain()
             self.wake()
 
     async def wait_drained(self) -> None:
@@ -221,7 +221,7 @@ class Session:
             self._listener.on_fatal_error(error)
         finally:
             self._stop_timers()
-            self._outbox.steps.fail(errors.LeaseLost())
+            self._buffer.steps.fail(errors.LeaseLost())
 
     async def _run_stream(self) -> float:
         """Run one stream until it ends, and return the delay before reconnecting."""
@@ -258,7 +258,7 @@ class Session:
             now = self._clock.monotonic()
             self._sweep(stream, now)
             renew, self._to_renew = self._to_renew, []
-            for frame, (seq, leases) in self._outbox.frames(now, self._credits(), renew):
+            for frame, (seq, leases) in self._buffer.frames(now, self._credits(), renew):
                 if stream.ended:
                     return
                 if leases:
@@ -287,7 +287,7 @@ class Session:
         return frame
 
     def _credits(self) -> list[wire.Credit]:
-        if self._outbox.draining:
+        if self._buffer.draining:
             return []
         grants, jobs_left = [], self._jobs_left()
         for slots in self._pools.values():
@@ -309,7 +309,7 @@ class Session:
         for result in response.settled:
             self._on_settled(result, now)
         for saved in response.saved:
-            self._outbox.steps.acknowledge(saved)
+            self._buffer.steps.acknowledge(saved)
         if response.deliveries:
             self._on_deliveries(response.deliveries, now)
         self._update_batching()
@@ -321,7 +321,7 @@ class Session:
             self._on_interrupts(response.renewed.interrupts)
         if response.interrupts:
             self._on_interrupts(response.interrupts)
-        if response.HasField("drained") and self._outbox.draining:
+        if response.HasField("drained") and self._buffer.draining:
             self._drained.set()
         if response.HasField("go_away"):
             self._on_go_away(stream, response.go_away)
@@ -332,8 +332,8 @@ class Session:
         This needs no timer, because the broker acknowledges immediately when anything waits for a completion.
         """
         self._batching = (
-            self._outbox.awaits_acknowledgement
-            and not self._outbox.draining
+            self._buffer.awaits_acknowledgement
+            and not self._buffer.draining
             and all(slots.has_ample_credit(self.round_trip_s) for slots in self._pools.values())
         )
         if self._inbox and not self._batching:
@@ -343,7 +343,7 @@ class Session:
         stream.opened = True
         stream.ping_every_s = opened.ping_every_ms / 1000 or PING_EVERY_S
         stream.ping_at = now + stream.ping_every_s
-        self._outbox.frame_bytes = opened.max_frame_bytes or MAX_FRAME_BYTES
+        self._buffer.frame_bytes = opened.max_frame_bytes or MAX_FRAME_BYTES
         self._broker_saves_steps = "durable_handlers" in opened.features
         self.leases.connected(now)
         self._on_interrupts(opened.interrupts)
@@ -364,7 +364,7 @@ class Session:
         self._schedule_timer()
 
     def _on_settled(self, result: wire.SettleJobsResponse, now: float) -> None:
-        entry = self._outbox.acknowledge(result.seq)
+        entry = self._buffer.acknowledge(result.seq)
         if entry is None:
             return
         sent_at, settled = entry
@@ -392,7 +392,7 @@ class Session:
                 extra={"job_id": pending.lease.job_id},
             )
         elif replacement := self._listener.on_settlement_rejected(pending, error):
-            self._outbox.settle(PendingSettlement(pending.lease, *replacement))
+            self._buffer.settle(PendingSettlement(pending.lease, *replacement))
             self.wake()
             return
         self.leases.drop(pending.lease.token)
@@ -400,7 +400,7 @@ class Session:
     def _settle_later(self, pending: PendingSettlement, delay_s: float) -> None:
         def settle() -> None:
             self._postponed.discard(timer)
-            self._outbox.settle(pending)
+            self._buffer.settle(pending)
             self.wake()
 
         timer = self._clock.call_later(delay_s, settle)
@@ -420,8 +420,8 @@ class Session:
     def _interrupt(self, lease: Lease[Attempt], cause: Cause, text: str) -> None:
         if cause.lease_is_dead:
             self.leases.drop(lease.token)
-            self._outbox.forget(lease.token)
-            self._outbox.steps.fail(errors.LeaseLost(), lease.token)
+            self._buffer.forget(lease.token)
+            self._buffer.steps.fail(errors.LeaseLost(), lease.token)
             if cause is Cause.LEASE_LOST:
                 self._record_lost(lease)
         self._listener.on_interrupt(lease.owner, cause, text)
@@ -446,7 +446,7 @@ class Session:
 
     def _drain_inbox(self) -> None:
         self._urgent = False
-        pending, begin, settle = self._inbox, self.leases.settle, self._outbox.settle
+        pending, begin, settle = self._inbox, self.leases.settle, self._buffer.settle
         while pending:
             item = pending.popleft()
             if not isinstance(item, tuple):
@@ -459,11 +459,11 @@ class Session:
 
     def _put_progress(self, attempt: Attempt, progress_json: str) -> None:
         if self._is_running(attempt):
-            self._outbox.report_progress(attempt.job_id, attempt.token, progress_json)
+            self._buffer.report_progress(attempt.job_id, attempt.token, progress_json)
 
     def _put_log(self, attempt: Attempt, line: types.JobLogLine) -> None:
         if self._is_running(attempt):
-            self._outbox.append_log(attempt.job_id, attempt.token, line)
+            self._buffer.append_log(attempt.job_id, attempt.token, line)
 
     def _put_step(self, attempt: Attempt, pending: PendingStep) -> None:
         if not self._is_running(attempt) or (self._task is not None and self._task.done()):
@@ -471,7 +471,7 @@ class Session:
         elif not self._broker_saves_steps:
             pending.fail(errors.Unimplemented("job.step needs a newer broker. Upgrade the broker."))
         else:
-            self._outbox.steps.unsent.append(pending)
+            self._buffer.steps.unsent.append(pending)
 
     def _is_running(self, attempt: Attempt) -> bool:
         lease = self.leases.find(attempt.token)
@@ -483,7 +483,7 @@ class Session:
         if (stream := self._stream) is not None:
             if stream.ping_at < at:
                 at = stream.ping_at
-            if stream.opened and (report_at := self._outbox.next_report_at()) is not None and report_at < at:
+            if stream.opened and (report_at := self._buffer.next_report_at()) is not None and report_at < at:
                 at = report_at
         if self._timer is not None and self._timer_at <= at:
             return
@@ -525,7 +525,7 @@ class Session:
         elif now - stream.last_received_at > stream.ping_every_s * MISSED_PINGS:
             self._abort_stream(f"no response from the broker for {now - stream.last_received_at:.0f} s")
         else:
-            self._outbox.ping(self._clock.now_ms())
+            self._buffer.ping(self._clock.now_ms())
         stream.ping_at = now + stream.ping_every_s
 
     def _abort_stream(self, reason: str) -> None:
@@ -538,7 +538,7 @@ class Session:
         stream.wake.set()
         self._stream = None
         self._to_renew.clear()
-        self._outbox.disconnected()
+        self._buffer.disconnected()
         self._batching = False
         self._drain_inbox()
         self.leases.disconnected()

@@ -14,7 +14,7 @@ from anvilmq._codec.option_values import storable_text
 from anvilmq._jobs.attempts import Attempt, AttemptResult
 from anvilmq._jobs.replay import is_suspension
 from anvilmq._worker import logs
-from anvilmq._worker.outbox import PendingSettlement
+from anvilmq._worker.frames import PendingSettlement
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
@@ -168,7 +168,9 @@ def _message(error: BaseException) -> str:
 def _full_stack(error: BaseException) -> str:
     # Omit the SDK's frames that called the handler. If a child process crashed, omit this process's whole stack.
     stack = None if isinstance(error, errors.HandlerCrashed) else error.__traceback__ and error.__traceback__.tb_next
-    while stack is not None and stack.tb_frame.f_globals.get("__name__") == "anvilmq._worker.runner" and stack.tb_next:
+    while (
+        stack is not None and stack.tb_frame.f_globals.get("__name__") == "anvilmq._worker.execution" and stack.tb_next
+    ):
         stack = stack.tb_next
     parts = traceback.format_exception(type(error), error, stack)
     # Truncate each part, so that a long message cannot displace the frames.

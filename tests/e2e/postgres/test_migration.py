@@ -23,7 +23,7 @@ from anvilmq_broker.domain.messages.templates import GetTemplate, RunTemplate, T
 from anvilmq_broker.store.db import migrations
 from anvilmq_broker.store.db.libsql.database import FileDatabase
 from anvilmq_broker.store.db.postgres.database import PostgresDatabase
-from anvilmq_broker.store.pending_steps import RecomputeGroups
+from anvilmq_broker.store.deferred_work import RecomputeGroups
 from anvilmq_broker.store.rows import transfer_marker
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_broker.transfer.migrate import Options, migrate
@@ -125,7 +125,7 @@ def use_every_feature(store, name):
     store.send(FireDue(uids, 0))
     store.send(TriggerScheduler(name, "manual"))
     store.send(DeleteScheduler("deleted"))
-    store.store.cache.steps.add(store.store.database, RecomputeGroups(name))
+    store.store.cache.deferred.add(store.store.database, RecomputeGroups(name))
     return active
 
 

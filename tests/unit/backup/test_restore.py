@@ -15,7 +15,7 @@ from anvilmq_broker.backup.locations.directory import DirectoryLocation
 from anvilmq_broker.backup.restore import restore
 from anvilmq_broker.backup.verify import verify
 from anvilmq_broker.domain.messages.flows import AddFlows, NewNode
-from anvilmq_broker.domain.messages.long_calls import RunStep
+from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertScheduler
 from anvilmq_broker.store.db.libsql import drivers, volume
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
@@ -279,11 +279,11 @@ def test_next_backup_deletes_only_the_file_that_a_crash_orphaned(site, monkeypat
 
 def test_bulk_add_that_was_in_progress_finishes_after_a_restore(site, monkeypatch):
     monkeypatch.setattr("anvilmq_broker.domain.costs.MAX_NODES_PER_TRANSACTION", 1)
-    monkeypatch.setattr("anvilmq_broker.store.handlers.flows.flows.NODES_PER_STEP", 1)
+    monkeypatch.setattr("anvilmq_broker.store.handlers.flows.flows.NODES_PER_TASK", 1)
     site.live.send(AddFlows([[NewNode(bundles.new_job(name=name))] for name in "ab"]))
-    site.live.send(RunStep())
+    site.live.send(RunDeferred())
     site.back_up()
     site.restore()
     restored = site.open(site.target)
-    restored.send(RunStep())
+    restored.send(RunDeferred())
     assert [job.name for job in restored.claim(9)] == ["a", "b"]

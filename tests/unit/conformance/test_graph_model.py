@@ -63,9 +63,9 @@ class Run:
         self.compare()
 
     def compare(self):
-        if self.store.store.has_pending_steps() and self.rng.random() < 0.1:
+        if self.store.store.has_deferred_work() and self.rng.random() < 0.1:
             self.store.reopen()
-        graphs.run_pending_steps(self.store)
+        graphs.run_deferred_work(self.store)
         self.model.settle()
         nodes = {path: node for path, node in self.model.nodes().items() if node.status != "removed"}
         assert self.graph.states() == {path: REPORTED.get(node.status, node.status) for path, node in nodes.items()}
@@ -164,7 +164,7 @@ class Run:
 @rule("9.3")
 @pytest.mark.parametrize("budget", [progress.BUDGET, 1])
 def test_random_graphs_match_the_model(store, monkeypatch, budget):
-    """With a budget of 1, almost every change goes through a pending step."""
+    """With a budget of 1, almost every change goes through a deferred task."""
     monkeypatch.setattr(progress, "BUDGET", budget)
     monkeypatch.setattr(waves, "_MIN_UNITS", min(budget, waves._MIN_UNITS))
     for seed in range(GRAPHS):

@@ -8,7 +8,7 @@ from anvilmq_broker.domain.messages.admin import UpdateJob
 from anvilmq_broker.domain.messages.demand import GetDemand
 from anvilmq_broker.domain.messages.flows import AddFlows, FlowKey, RetryFlow
 from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
-from anvilmq_broker.domain.messages.long_calls import RunStep
+from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.messages.maintenance import Trim
 from anvilmq_broker.domain.messages.schedulers import (
     FlowTarget,
@@ -23,7 +23,7 @@ from anvilmq_broker.domain.state import ChildFailure, FinishReason, State, WaitR
 from anvilmq_broker.store import protocol
 from tests.support import bundles, trees
 from tests.support.bulk_actions import run_bulk
-from tests.support.graphs import add_graph, compiled_nodes, run_pending_steps, step, template_nodes
+from tests.support.graphs import add_graph, compiled_nodes, run_deferred_work, step, template_nodes
 from tests.support.rules import rule
 
 pytestmark = pytest.mark.usefixtures("consistent_store")
@@ -353,12 +353,12 @@ def test_only_the_failed_job_gets_a_dead_letter(store):
 
 
 def changes_per_transaction(store, first):
-    """Run a command and the pending steps, and return the number of jobs that each transaction queued or finished."""
+    """Run a command and the deferred tasks, and return the number of jobs that each transaction queued or finished."""
     counts, command = [], first
     while command is not None:
         store.send(command)
         counts.append(sum(isinstance(effect, protocol.Queued | protocol.Ended) for effect in store.effects))
-        command = RunStep() if store.store.has_pending_steps() else None
+        command = RunDeferred() if store.store.has_deferred_work() else None
     return counts
 
 
@@ -367,7 +367,7 @@ def test_a_chain_of_1000_skips_is_split_and_survives_a_restart(store):
     graph = add_graph(store, step("s0"), *(step(f"s{n}", f"s{n - 1}") for n in range(1, 1_000)))
     graph.fail("s0")
     store.reopen()
-    assert max(changes_per_transaction(store, RunStep())) <= 50
+    assert max(changes_per_transaction(store, RunDeferred())) <= 50
     assert list(graph.states().values()) == ["failed", "failed", *["skipped_by_failure"] * 999]
 
 
@@ -385,15 +385,15 @@ def test_a_large_result_is_copied_to_few_jobs_per_transaction(store, as_loop):
     graph = add_graph(store, step("a"), *readers)
     graph.complete("a", LARGE)
     assert list(graph.states().values()).count("waiting") <= 20
-    assert run_pending_steps(store) >= 2
+    assert run_deferred_work(store) >= 2
     assert list(graph.states().values()).count("waiting") == 60
 
 
 @rule("9.10")
-def test_pending_steps_of_several_graphs_are_merged(store):
+def test_deferred_tasks_of_several_graphs_are_merged(store):
     chain = [step("s0"), *(step(f"s{n}", f"s{n - 1}") for n in range(1, 100))]
     graphs = [add_graph(store, *chain) for _ in range(3)]
     for graph in graphs:
         graph.fail("s0")
-    run_pending_steps(store)
+    run_deferred_work(store)
     assert [graph.states()[""] for graph in graphs] == ["failed"] * 3

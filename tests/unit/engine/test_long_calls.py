@@ -12,7 +12,7 @@ from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
 from anvilmq_broker.domain.messages.attempts import Claim, Settle
 from anvilmq_broker.domain.messages.flows import AddFlows
 from anvilmq_broker.domain.messages.jobs import JobFilter, ListJobs
-from anvilmq_broker.domain.messages.long_calls import BulkFinished, RunStep
+from anvilmq_broker.domain.messages.long_calls import BulkFinished, RunDeferred
 from anvilmq_broker.domain.messages.maintenance import GetInfo
 from anvilmq_broker.domain.messages.queues import ListQueues, QueuePage, UpdateQueue
 from anvilmq_broker.domain.messages.schedulers import FlowTarget, SchedulerSpec, TriggerScheduler, UpsertScheduler
@@ -40,7 +40,7 @@ OTHER_ADD = AddJobs([new_job("other")])
 def small_limits(monkeypatch):
     monkeypatch.setattr(costs, "MAX_CHEAP_JOBS", 2)
     monkeypatch.setattr(costs, "MAX_NODES_PER_TRANSACTION", 4)
-    monkeypatch.setattr(flows, "NODES_PER_STEP", 2)
+    monkeypatch.setattr(flows, "NODES_PER_TASK", 2)
     monkeypatch.setattr(rendering, "MAX_INLINE_BYTES", 0)
 
 
@@ -58,7 +58,7 @@ def job_count(rig):
 async def start_bulk(rig):
     call = rig.broker.ask(bulk())
     await rig.broker.submit(OTHER_ADD)
-    assert rig.store.has_pending_steps()
+    assert rig.store.has_deferred_work()
     return call
 
 
@@ -155,7 +155,7 @@ async def test_concurrent_bulk_adds_run_one_after_another():
 
 async def test_bulk_add_finishes_when_a_full_disk_has_space_again():
     def fail(_step, detail):
-        if detail == [RunStep()]:
+        if detail == [RunDeferred()]:
             raise errors.StorageFull("database or disk is full")
 
     async with Rig(FailingStore()) as rig:
@@ -172,7 +172,7 @@ async def test_bulk_add_finishes_when_a_full_disk_has_space_again():
 
 async def test_jobs_can_finish_while_a_step_does_not_fit_on_the_disk():
     def fail(_step, detail):
-        if isinstance(detail, list) and RunStep() in detail:
+        if isinstance(detail, list) and RunDeferred() in detail:
             raise errors.StorageFull("database or disk is full")
 
     async with Rig(FailingStore()) as rig:
@@ -215,7 +215,7 @@ async def test_waiting_add_is_not_overtaken_after_a_compaction(monkeypatch):
 
 
 async def test_constraint_violation_affects_only_its_own_flow_and_is_reported(monkeypatch):
-    monkeypatch.setattr(flows, "NODES_PER_STEP", 3)
+    monkeypatch.setattr(flows, "NODES_PER_TASK", 3)
     command = AddFlows([flat(node("root", priority=-1 if n == 4 else 0)) for n in range(9)])
     async with Rig() as rig:
         rejection = await rig.broker.submit(command)

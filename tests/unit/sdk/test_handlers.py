@@ -12,9 +12,9 @@ import pytest_asyncio
 
 from anvilmq import Anvil
 from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
+from anvilmq._worker.execution import AttemptExecutor
 from anvilmq._worker.handlers import Handlers
 from anvilmq._worker.pools import Slots
-from anvilmq._worker.runner import Runner
 from anvilmq.context import Job, current_job
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 from tests.support.faulty_transport import run_until_idle
@@ -30,8 +30,8 @@ class HandlersHarness:
         self.outcomes: dict[str, int] = {}
         self.flushes: list[list[str]] = []
         self.slots = Slots(1, ["images"], 8)
-        self.runner = Runner(codec=None, settle=self._settle, observers=(), monotonic=lambda: 1.0)
-        self.handlers = Handlers(self.runner, lambda: self.flushes.append(list(self.outcomes)))
+        self.executor = AttemptExecutor(codec=None, settle=self._settle, observers=(), monotonic=lambda: 1.0)
+        self.handlers = Handlers(self.executor, lambda: self.flushes.append(list(self.outcomes)))
         self._app = Anvil()
 
     def _settle(self, attempt: Attempt, ending: AttemptResult) -> None:
@@ -200,6 +200,6 @@ async def test_failing_observer_does_not_block_other_attempts(harness: HandlersH
             await asyncio.sleep(0)
 
     asyncio.get_running_loop().set_exception_handler(lambda *_: None)
-    harness.runner._observers = (Broken(),)
+    harness.executor._observers = (Broken(),)
     await harness.run(*harness.attempts(handler, "a", "b"))
     assert harness.completed == ["a", "b"]

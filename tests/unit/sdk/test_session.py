@@ -11,7 +11,7 @@ import pytest_asyncio
 
 from anvilmq import errors
 from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
-from anvilmq._worker.outbox import PendingSettlement
+from anvilmq._worker.frames import PendingSettlement
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.session import Session
 from anvilmq_proto.v1 import types_pb2 as types

@@ -32,7 +32,7 @@ from anvilmq_broker.domain.messages.flows import (
     RetryFlow,
 )
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, GetJob, JobFilter, ListJobLogs, ListJobs, RetryJob
-from anvilmq_broker.domain.messages.long_calls import RunStep
+from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune, Trim
 from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleaseDefinition
 from anvilmq_broker.domain.messages.queues import GetQueue, ListQueues, QueueSettings, UpdateQueue
@@ -360,7 +360,7 @@ def flow_workload(store: StoreDriver) -> Iterator[str]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("anvilmq_broker.domain.costs.MAX_NODES_PER_TRANSACTION", 1)
         store.send(AddFlows([flat(node("root", queue="bulk"))] * 2))
-    store.send(RunStep())
+    store.send(RunDeferred())
     yield "add flows in steps"
     merge(store, node("d", node("e", **at), on_failure=4, **at), key=FlowKey("flows", "parent", "fp"))
     merge(store, node("d", **at), key=FlowKey("flows", "parent", "fp"))

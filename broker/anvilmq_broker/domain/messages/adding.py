@@ -38,7 +38,7 @@ class History(Value, frozen=True):
 class NewJob(Value, frozen=True, gc=False):
     """A job to add, which the gateway has already validated.
 
-    Schedulers, templates and pending steps store this struct, so a new field must come last and have a default.
+    Schedulers, templates and deferred tasks store this struct, so a new field must come last and have a default.
 
     Attributes:
         content_type: An empty string means application/json.

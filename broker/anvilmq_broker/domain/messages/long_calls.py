@@ -8,12 +8,12 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.flows import AddedFlows
 
 
-class RunStep(msgspec.Struct, frozen=True, array_like=True, tag=950):
-    """Execute the next step that an earlier command left pending. Returns BulkFinished or Done."""
+class RunDeferred(msgspec.Struct, frozen=True, array_like=True, tag=950):
+    """Execute the next task that an earlier command left pending. Returns BulkFinished or Done."""
 
 
 class BulkAccepted(msgspec.Struct, frozen=True, array_like=True, tag=951):
-    """A large AddFlows command is valid and has been stored. RunStep commands create its jobs."""
+    """A large AddFlows command is valid and has been stored. RunDeferred commands create its jobs."""
 
 
 class BulkFinished(msgspec.Struct, frozen=True, array_like=True, tag=952):

@@ -62,7 +62,7 @@ from anvilmq_broker.gateway.errors import (
 )
 from anvilmq_broker.gateway.overload import expansion
 from anvilmq_broker.gateway.services import checkpoints, workers
-from anvilmq_broker.gateway.streams.outbox import Outbox
+from anvilmq_broker.gateway.streams.frames import FrameBuffer
 from anvilmq_broker.gateway.streams.reports import Reports
 from anvilmq_broker.gateway.streams.wire import Wire
 from anvilmq_broker.gateway.telemetry import Telemetry
@@ -92,7 +92,7 @@ class Session:
         self._number = context.next_session()
         self._worker = WorkerIdentity("")
         self._pools: dict[int, Pool] = {}
-        self._outbox = Outbox(limits.MAX_FRAME_BYTES)
+        self._buffer = FrameBuffer(limits.MAX_FRAME_BYTES)
         self._wake_writer = asyncio.Event()
         self._in_flight: set[asyncio.Future[Outcome]] = set()
         self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -137,7 +137,7 @@ class Session:
 
     def shut_down(self, within_ms: int) -> None:
         """Ask the worker to reconnect because the broker is shutting down."""
-        self._outbox.go_away(pb.WorkResponse.GoAway(within_ms=within_ms, reason="the broker is shutting down"))
+        self._buffer.go_away(pb.WorkResponse.GoAway(within_ms=within_ms, reason="the broker is shutting down"))
         self._wake_writer.set()
 
     def reauthorize(self) -> None:
@@ -208,7 +208,7 @@ class Session:
         self._check_queues()
         validate.number(opening.max_frame_bytes, "open.max_frame_bytes", 0, limits.MAX_INTEGER)
         requested_bytes = min(opening.max_frame_bytes or limits.MAX_FRAME_BYTES, limits.MAX_MESSAGE_BYTES)
-        self._outbox.max_bytes = max(requested_bytes, self._context.limits.min_frame_bytes)
+        self._buffer.max_bytes = max(requested_bytes, self._context.limits.min_frame_bytes)
         if len(opening.resume) > MAX_RESUME:
             raise too_many_entries("open.resume", len(opening.resume), MAX_RESUME)
         leases, self._malformed_leases = workers.parse_leases(opening.resume, "open.resume")
@@ -234,7 +234,7 @@ class Session:
         if frame.HasField("drain"):
             self._drain(frame.drain)
         if frame.HasField("ping"):
-            self._outbox.pong(validate.number(frame.ping.at_ms, "ping.at_ms", 0, limits.MAX_INTEGER))
+            self._buffer.pong(validate.number(frame.ping.at_ms, "ping.at_ms", 0, limits.MAX_INTEGER))
             self._wake_writer.set()
         if frame.HasField("open"):
             raise session_protocol("`open` is allowed only in the first frame of a session")
@@ -242,7 +242,7 @@ class Session:
     async def _settle(self, request: pb.SettleJobsRequest) -> None:
         batch = workers.settle_batch(request, "settle.", may_linger=True)
         if batch.command is None:
-            self._outbox.settled(batch.response(Settled(b""), self._call))
+            self._buffer.settled(batch.response(Settled(b""), self._call))
             self._wake_writer.set()
             return
         self._reports.settling(batch.command.items)
@@ -251,7 +251,7 @@ class Session:
         batch.command = None
 
     def _settled(self, batch: workers.SettleBatch, outcome: Outcome) -> None:
-        self._outbox.settled(batch.response(unwrap(outcome, Settled), self._call))
+        self._buffer.settled(batch.response(unwrap(outcome, Settled), self._call))
 
     async def _save(self, request: pb.SaveStepsRequest) -> None:
         command, batch = checkpoints.step_batch(request, "save.")
@@ -262,14 +262,14 @@ class Session:
             self._wake_writer.set()
 
     def _saved(self, batch: checkpoints.StepBatch, outcome: Outcome) -> None:
-        self._outbox.saved(batch.response(unwrap(outcome, SavedSteps)))
+        self._buffer.saved(batch.response(unwrap(outcome, SavedSteps)))
 
     async def _renew(self, request: pb.RenewLeasesRequest) -> None:
         batch = workers.renew_batch(request, self._worker.worker_id, "renew.")
         await self._submit(batch.command, partial(self._renewed, batch))
 
     def _renewed(self, batch: workers.RenewBatch, outcome: Outcome) -> None:
-        self._outbox.renewed(batch.response(unwrap(outcome, Renewed)))
+        self._buffer.renewed(batch.response(unwrap(outcome, Renewed)))
 
     async def _submit(self, command: Command, on_result: Callable[[Outcome], None]) -> None:
         """Send a command without waiting for its result. Blocks only while too many commands are in flight."""
@@ -328,7 +328,7 @@ class Session:
     def _reported(self, seq: int, outcome: Outcome) -> None:
         line_count = outcome.line_count if isinstance(outcome, Reported) else 0
         stored = not isinstance(outcome, Rejection)
-        self._outbox.reported(pb.WorkResponse.Reported(seq=seq, stored=stored, line_count=line_count))
+        self._buffer.reported(pb.WorkResponse.Reported(seq=seq, stored=stored, line_count=line_count))
 
     def _put_report(self, parse: Callable[[Any], Report], message: Any) -> None:
         try:
@@ -356,8 +356,8 @@ class Session:
             # than a loop iteration.
             await asyncio.sleep(0)
             self._wake_writer.clear()
-            while self._outbox:
-                frame, sent = self._outbox.next_frame()
+            while self._buffer:
+                frame, sent = self._buffer.next_frame()
                 try:
                     await self._wire.write(frame)
                 except BaseException:
@@ -371,26 +371,26 @@ class Session:
                 return
 
     def _on_notice(self, notice: Notice) -> None:
-        outbox = self._outbox
+        buffer = self._buffer
         match notice:
             case Deliveries():
-                outbox.deliveries(notice.deliveries)
-                if outbox.backlog_bytes > self._max_backlog_bytes:
+                buffer.deliveries(notice.deliveries)
+                if buffer.backlog_bytes > self._max_backlog_bytes:
                     self._watch_backlog(self._max_backlog_bytes)
                 if self._closing:
                     self._requeue_unsent()
             case Interrupts():
-                outbox.interrupts(notice.interrupts)
+                buffer.interrupts(notice.interrupts)
             case Setbacks():
                 now_ms = self._context.clock.wall_ms()
-                outbox.setbacks([job_message(job, now_ms, full=job.policy is not None) for job in notice.jobs])
+                buffer.setbacks([job_message(job, now_ms, full=job.policy is not None) for job in notice.jobs])
                 self._watch_backlog(self._max_backlog_bytes)
             case Drained():
-                outbox.drained(notice.pools or self._pools)
+                buffer.drained(notice.pools or self._pools)
             case Opened():
-                outbox.opened(self._opened(notice))
+                buffer.opened(self._opened(notice))
             case GoAway():
-                outbox.go_away(pb.WorkResponse.GoAway(reason=notice.reason, drain=notice.drain))
+                buffer.go_away(pb.WorkResponse.GoAway(reason=notice.reason, drain=notice.drain))
             case SessionEnded():
                 self._broker = None
                 self.end(_ended_by_engine(notice.reason, self.worker_id))
@@ -408,12 +408,12 @@ class Session:
         return message
 
     def _on_lease_lost(self, interrupt: Interrupt) -> None:
-        self._outbox.interrupts([interrupt])
+        self._buffer.interrupts([interrupt])
         self._wake_writer.set()
 
     def _requeue_unsent(self, sent: Iterable[Delivery] = ()) -> None:
         """Return unsent jobs to their queues without using up an attempt."""
-        leases = [*map(lease_of, sent), *self._outbox.undelivered()]
+        leases = [*map(lease_of, sent), *self._buffer.undelivered()]
         if leases and self._broker is not None:
             self._attach(Undeliver(self._number, leases))
 
@@ -423,7 +423,7 @@ class Session:
 
     def _watch_backlog(self, threshold: int) -> None:
         """Notify the engine when the worker falls behind or catches up."""
-        behind = self._outbox.backlog_bytes > threshold
+        behind = self._buffer.backlog_bytes > threshold
         if behind != self._behind:
             self._behind = behind
             self._attach(Backlog(self._number, behind))

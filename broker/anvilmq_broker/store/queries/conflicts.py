@@ -12,26 +12,26 @@ from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
 from anvilmq_broker.domain.messages.flows import AddFlows, FlowKey, MergeFlow
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, ReleaseReceipt
 from anvilmq_broker.domain.state import TERMINAL
-from anvilmq_broker.store.pending_steps import PendingSteps
+from anvilmq_broker.store.deferred_work import DeferredWork
 
 _KeyReference = FlowKey | ReleaseReceipt | DeleteReceipt
 
 
-def must_wait(steps: PendingSteps, command: Command) -> bool:
+def must_wait(tasks: DeferredWork, command: Command) -> bool:
     """Return whether the command must run after the bulk add has finished."""
-    if not steps.inserts:
+    if not tasks.inserts:
         return False
     if isinstance(command, AddJobs):
-        return steps.conflicts_with(command.jobs)
+        return tasks.conflicts_with(command.jobs)
     if isinstance(command, AddFlows):
-        return costs.needs_steps(command)
+        return costs.needs_deferral(command)
     if isinstance(command, BulkBatch):
-        return _can_match_pending_jobs(steps, command)
+        return _can_match_pending_jobs(tasks, command)
     target = command.key if isinstance(command, MergeFlow) else command
-    return isinstance(target, _KeyReference) and steps.reserves_key(target.queue, target.name, target.key)
+    return isinstance(target, _KeyReference) and tasks.reserves_key(target.queue, target.name, target.key)
 
 
-def _can_match_pending_jobs(steps: PendingSteps, command: BulkBatch) -> bool:
+def _can_match_pending_jobs(tasks: DeferredWork, command: BulkBatch) -> bool:
     queue, states = command.filter.queue, command.filter.states
     only_finished = command.action is BulkAction.RETRY or (states and TERMINAL.issuperset(states))
-    return not (command.dry_run or only_finished) and (not queue or queue in steps.jobs)
+    return not (command.dry_run or only_finished) and (not queue or queue in tasks.jobs)

@@ -71,7 +71,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
             for stored in sorted(map(scheduler_rows.to_stored, db.run("schedulers_after", "", _ALL_LINES)), key=_number)
         ],
         "removed_jobs": db.run("export_removed_jobs"),
-        "pending_steps": db.run("all_steps"),
+        "pending_steps": db.run("all_tasks"),
         "ticks": db.run("export_ticks"),
         "triggers": db.run("export_triggers"),
     }

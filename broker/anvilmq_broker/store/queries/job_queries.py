@@ -102,7 +102,7 @@ def _wait_in_group(cache: Cache, db: Database, job: Job, now_ms: int) -> Wait:
     due_at = group.due_at(job.run_at_ms, job.order_key)
     if (blocked := group_queries.explain(db, queue_id, group, job.ref, due_at, now_ms)) is not None:
         return blocked
-    if cache.steps.by_id and (group.queued_at or 0) > now_ms:
+    if cache.deferred.by_id and (group.queued_at or 0) > now_ms:
         return Wait(WaitReason.GROUP_UPDATING, since_at_ms=due_at)
     head = records.find_job(cache, db, group_queries.head_of(db, group) or job.ref) or job
     ahead = _ahead(cache, db, head, now_ms)

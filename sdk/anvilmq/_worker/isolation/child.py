@@ -25,11 +25,11 @@ from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
 from anvilmq._producer.client import Client
 from anvilmq._transport.iothread import Reply
 from anvilmq._worker import event_loop, recycling, settlements
+from anvilmq._worker.execution import AttemptExecutor
 from anvilmq._worker.hooks import Lifespan
 from anvilmq._worker.isolation import loading, messages
 from anvilmq._worker.isolation.flushing import Flusher
 from anvilmq._worker.pools import Slots
-from anvilmq._worker.runner import Runner
 from anvilmq.context import Interrupted
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
@@ -130,7 +130,7 @@ class _Child:
         self._to_interrupt: Attempt | None = None
         if signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
             signal.signal(signal.SIGUSR1, self._raise_in_handler)
-        self._runner = Runner(
+        self._executor = AttemptExecutor(
             codec=app.codec,
             settle=parent.settle,
             observers=(),
@@ -175,7 +175,12 @@ class _Child:
         attempt = self._to_interrupt
         running = {caller.f_code for caller, _ in traceback.walk_stack(frame)}
         # An exception in the middle of a message to the worker would corrupt the stream.
-        if attempt and attempt.cause and Runner.call_sync.__code__ in running and _Parent.send.__code__ not in running:
+        if (
+            attempt
+            and attempt.cause
+            and AttemptExecutor.call_sync.__code__ in running
+            and _Parent.send.__code__ not in running
+        ):
             self._to_interrupt = None
             if not isinstance(sys.exception(), Interrupted):  # The handler is not already cleaning up.
                 raise Interrupted(attempt.cause, attempt.cause_text)
@@ -196,11 +201,11 @@ class _Child:
         if attempt.definition.is_async:
             event_loop.run_until_done(self._loop.create_task(self._run_async(attempt), context=self._context.copy()))
         else:
-            self._context.copy().run(self._runner.run_sync, attempt)
+            self._context.copy().run(self._executor.run_sync, attempt)
 
     async def _run_async(self, attempt: Attempt) -> None:
         attempt.task = asyncio.current_task()
-        await self._runner.run(attempt)
+        await self._executor.run(attempt)
 
     def _find_handler(self, delivery: wire.Delivery, module: str) -> Any:
         if self._app.registry.find(delivery.queue, delivery.name) is None:

@@ -150,14 +150,14 @@ def _create_app(handler: Handler, queues: str, flags: WorkerFlags) -> Anvil:
 
 
 def _run(cli: Cli, app: Anvil, description: str, flags: WorkerFlags) -> int:
-    from anvilmq.cli.operations import worker_runner
+    from anvilmq.cli.operations import worker_startup
     from anvilmq.cli.output import worker_logs
 
     if grace := flags["grace"]:
         times.duration_ms("--grace", grace)
     with worker_logs.configured(cli.terminal.stderr, None, flags["log_format"]):
-        worker_runner.connect(app, cli.resolve_connection())
-    return worker_runner.serve(
+        worker_startup.connect(app, cli.resolve_connection())
+    return worker_startup.serve(
         cli,
         app,
         description,

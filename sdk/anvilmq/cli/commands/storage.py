@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.input.options import argument, option
+from anvilmq.cli.output.phases import Phases
 from anvilmq.cli.output.printer import Format, View
-from anvilmq.cli.output.steps import Steps
 from anvilmq_common.platforms import require_posix
 
 if TYPE_CHECKING:
@@ -170,7 +170,7 @@ async def _with_progress(cli: Cli, admin: Admin, call: Awaitable[T]) -> T:
 
     task = asyncio.ensure_future(call)
     try:
-        with Steps(cli.terminal, cli.clock) as steps:
+        with Phases(cli.terminal, cli.clock) as phases:
             while True:
                 await asyncio.wait([task], timeout=_POLL_S)
                 if task.done():
@@ -178,7 +178,7 @@ async def _with_progress(cli: Cli, admin: Admin, call: Awaitable[T]) -> T:
                 # If the broker fails, the main call reports it.
                 with suppress(errors.CallError):
                     info = await admin.get_storage_info(GetStorageInfoRequest(skip_counts=True))
-                    steps.update(info.operation_step, info.operation_done_bytes, info.operation_total_bytes)
+                    phases.update(info.operation_step, info.operation_done_bytes, info.operation_total_bytes)
     finally:
         task.cancel()
 

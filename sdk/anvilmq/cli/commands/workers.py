@@ -88,10 +88,10 @@ def run(
     period (at most 5 seconds), it cancels the remaining handlers so that they can clean up. Unfinished jobs then
     return to the queue. A second signal returns them immediately.
     """
-    from anvilmq.cli.operations import worker_runner
+    from anvilmq.cli.operations import worker_startup
 
     pools = {queue: _slots(text) for queue, text in values.pairs("--pool", pool).items()}
-    return worker_runner.run_worker(
+    return worker_startup.run_worker(
         cli,
         target,
         queues=values.split_list("--queues", queues) if queues else None,

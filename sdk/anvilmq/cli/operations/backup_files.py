@@ -9,7 +9,7 @@ import msgspec
 
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
-from anvilmq.cli.output.steps import Steps
+from anvilmq.cli.output.phases import Phases
 from anvilmq_broker.backup.errors import BackupError, DataExists
 from anvilmq_broker.backup.progress import Progress
 from anvilmq_broker.backup.restore import restore
@@ -19,10 +19,10 @@ from anvilmq_broker.engine.random_source import SystemRandomSource
 
 def read_backup(cli: Cli, source: str, data_dir: str | None) -> dict[str, Any]:
     """Verify a backup, restore it if `data_dir` is set, and return a JSON summary."""
-    with Steps(cli.terminal, cli.clock) as steps:
+    with Phases(cli.terminal, cli.clock) as phases:
 
         def show(progress: Progress) -> None:
-            steps.update(progress.step, progress.done_bytes, progress.total_bytes)
+            phases.update(progress.step, progress.done_bytes, progress.total_bytes)
 
         try:
             if data_dir is None:

@@ -9,8 +9,8 @@ import msgspec
 
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
+from anvilmq.cli.output.phases import Phases
 from anvilmq.cli.output.printer import Format
-from anvilmq.cli.output.steps import Steps
 from anvilmq_broker.app.settings import read_for_migration
 from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.transfer.migrate import Options, Result, TargetReady, check_target, migrate
@@ -37,8 +37,8 @@ def migrate_store(cli: Cli, to: str, flags: Mapping[str, str | None], *, check_o
         if check_only:
             result = check_target(options)
         else:
-            with Steps(cli.terminal, cli.clock) as steps:
-                result = migrate(options, lambda progress: steps.count(*progress, unit="rows"))
+            with Phases(cli.terminal, cli.clock) as phases:
+                result = migrate(options, lambda progress: phases.count(*progress, unit="rows"))
     except SettingsInvalid as error:
         raise exits.CommandExit(exits.USAGE, f"error: {error}") from error
     except StartupError as error:

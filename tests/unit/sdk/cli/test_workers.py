@@ -13,7 +13,7 @@ from anvilmq.app import Anvil
 from anvilmq.cli.commands.workers import _view
 from anvilmq.cli.connections import Connection
 from anvilmq.cli.exits import CommandExit, UsageError
-from anvilmq.cli.operations import worker_runner
+from anvilmq.cli.operations import worker_startup
 from anvilmq_proto.v1 import worker_service_pb2 as workers
 from tests.unit.sdk.cli.broker import NOW_MS
 
@@ -68,7 +68,7 @@ async def two(job, args: None) -> None: ...
 
 def test_app_is_imported_from_the_current_directory(directory):
     (directory / "shop_jobs.py").write_text(APP)
-    assert isinstance(worker_runner.load_app("shop_jobs:broker"), Anvil)
+    assert isinstance(worker_startup.load_app("shop_jobs:broker"), Anvil)
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ def test_app_is_imported_from_the_current_directory(directory):
 def test_missing_app_error_suggests_a_remedy(directory, target, message):
     (directory / "shop_jobs.py").write_text(APP)
     with pytest.raises(UsageError) as caught:
-        worker_runner.load_app(target)
+        worker_startup.load_app(target)
     assert message in str(caught.value)
 
 
@@ -94,21 +94,21 @@ def test_app_without_jobs_is_rejected(directory):
         "from shop_app import app\n@app.job(queue='a')\nasync def one(job, args: None): ...\n"
     )
     with pytest.raises(UsageError, match="shop_app:app has no jobs; use the module that defines"):
-        worker_runner.load_app("shop_app:app")
-    assert len(worker_runner.load_app("shop_jobs:app").registry) == 1
+        worker_startup.load_app("shop_app:app")
+    assert len(worker_startup.load_app("shop_jobs:app").registry) == 1
 
 
 def test_import_error_shows_only_user_frames(directory):
     (directory / "shop_bad.py").write_text("import shop_worse\n")
     (directory / "shop_worse.py").write_text("import shop_missing\n")
     with pytest.raises(CommandExit) as caught:
-        worker_runner.load_app("shop_bad:app")
+        worker_startup.load_app("shop_bad:app")
     assert caught.value.exit_code == 1
     text = str(caught.value)
     assert "shop_worse.py" in text
     assert "No module named 'shop_missing'" in text
     assert "importlib" not in text
-    assert "worker_runner.py" not in text
+    assert "worker_startup.py" not in text
 
 
 class RecordingWorker:
@@ -126,8 +126,8 @@ class RecordingWorker:
 
 def test_options_are_passed_to_the_worker(shell, monkeypatch, directory):
     (directory / "shop_jobs.py").write_text(APP)
-    monkeypatch.setattr(worker_runner, "Worker", RecordingWorker)
-    monkeypatch.setattr(worker_runner.worker_logs, "configured", lambda *_: contextlib.nullcontext())
+    monkeypatch.setattr(worker_startup, "Worker", RecordingWorker)
+    monkeypatch.setattr(worker_startup.worker_logs, "configured", lambda *_: contextlib.nullcontext())
     flags = "--queues a,pdf --pool pdf=2 --concurrency 3 --prefetch 0 --grace 10s --http :8081 --name blue"
     assert shell.run("worker", "run", "shop_jobs:broker", *flags.split()).code == 0
     arguments = RecordingWorker.arguments
@@ -152,8 +152,8 @@ def test_options_are_passed_to_the_worker(shell, monkeypatch, directory):
 
 def test_at_least_one_queue_must_have_a_handler(shell, monkeypatch, directory):
     (directory / "shop_jobs.py").write_text(APP)
-    monkeypatch.setattr(worker_runner, "Worker", RecordingWorker)
-    monkeypatch.setattr(worker_runner.worker_logs, "configured", lambda *_: contextlib.nullcontext())
+    monkeypatch.setattr(worker_startup, "Worker", RecordingWorker)
+    monkeypatch.setattr(worker_startup.worker_logs, "configured", lambda *_: contextlib.nullcontext())
     RecordingWorker.arguments = {}
     result = shell.run("worker", "run", "shop_jobs:broker", "--queues", "imags", "--pool", "pdf=1")
     assert result.code == 2
@@ -166,10 +166,10 @@ def test_at_least_one_queue_must_have_a_handler(shell, monkeypatch, directory):
 
 def test_url_option_overrides_the_app():
     app = Anvil("localhost:1")
-    worker_runner.connect(app, Connection())
+    worker_startup.connect(app, Connection())
     with app:
         assert app.client.settings.address == "localhost:1"
-    worker_runner.connect(app, Connection(url="localhost:2"))
+    worker_startup.connect(app, Connection(url="localhost:2"))
     with app:
         assert app.client.settings.address == "localhost:2"
 

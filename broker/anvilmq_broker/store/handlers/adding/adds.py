@@ -1,197 +1,212 @@
-"""Adds jobs. All commands are validated first, and their rows are then written with a few bulk statements."""
+"""Executes AddJobs commands, with deduplication (rule 2.3) if any of their jobs asks for it."""
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import ChainMap, Counter, defaultdict
+from collections.abc import Callable
+from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
-from anvilmq_broker.domain import events, rejections
-from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.jobs import creation
+from anvilmq_broker.domain.jobs import policies
+from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, Earlier, NewJob
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.queues import limits, receipt
+from anvilmq_broker.domain.messages.deduplication import (
+    Deduplication,
+    Mode,
+    Reservation,
+)
+from anvilmq_broker.domain.queues import deduplication
+from anvilmq_broker.domain.queues.receipt import Receipt
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.cache import LastResponse
-from anvilmq_broker.store.handlers.adding import custom_ids, new_groups
-from anvilmq_broker.store.handlers.adding.job_writer import JobWriter, ReceiptKey, new_receipt, receipt_key
-from anvilmq_broker.store.handlers.adding.new_groups import NewGroups
+from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store.handlers.adding import batch_writer
+from anvilmq_broker.store.handlers.common import removals
 from anvilmq_broker.store.protocol import Applied, Effect
-from anvilmq_broker.store.rows import bookkeeping
-from anvilmq_broker.store.rows.bookkeeping import Response
+from anvilmq_broker.store.rows import reservation_rows
+from anvilmq_broker.store.rows.reservation_rows import Key
 from anvilmq_broker.store.transaction import Transaction
 
-BY_CUSTOM_ID: Final = 3
-_pack_response = msgspec.msgpack.Encoder().encode
-_unpack_response = msgspec.msgpack.Decoder(AddedJobs).decode
+_deduplication_of: Final = attrgetter("deduplication")
+_BY_RECEIPT: Final = 1
+_BY_DEDUPLICATION: Final = 2
 
 
 def add_jobs(tx: Transaction, group: list[AddJobs]) -> list[Applied]:
-    """Execute consecutive AddJobs commands. A rejected command writes nothing and uses no job numbers."""
-    writer = AddJobsWriter(tx, new_groups.find(tx, group))
-    writer.prefetch(group)
-    applied = [writer.add(command) for command in group]
-    writer.flush()
-    return applied
+    """Execute consecutive AddJobs commands in order."""
+    results: list[Applied] = []
+    for deduplicates, run in groupby(group, lambda command: any(map(_deduplication_of, command.jobs))):
+        batches = list(run)
+        results += _add_batches(tx, batches) if deduplicates else batch_writer.add_jobs(tx, batches)
+    return results
 
 
-class AddJobsWriter(JobWriter):
-    """Executes AddJobs commands, and stores each producer's last response so that a retry adds nothing."""
+class _Snapshot:
+    """The stored reservations that some commands need, and the jobs that hold them."""
 
-    def __init__(self, tx: Transaction, groups: dict[str, NewGroups] | None = None) -> None:
+    def __init__(self, tx: Transaction, batches: list[AddJobs]) -> None:
+        keys = {
+            (queue.id, dedup_id)
+            for batch in batches
+            for name, dedup_id in _ids(batch)
+            if (queue := tx.find_queue(name))
+        }
+        self.reservations = reservation_rows.load(tx.db, sorted(keys), tx.now_ms)
+        numbers = [
+            ref.number for stored in self.reservations.values() for ref in (stored.holder, stored.pending) if ref
+        ]
+        self.jobs = {job.number: job for job in tx.load_many(numbers)}
+
+
+def _ids(command: AddJobs) -> set[tuple[str, str]]:
+    return {(new.queue, new.deduplication.id) for new in command.jobs if new.deduplication}
+
+
+def _add_batches(tx: Transaction, batches: list[AddJobs]) -> list[Applied]:
+    snapshot = _Snapshot(tx, batches)
+    return [_add_batch(tx, batch, snapshot) for batch in batches]
+
+
+def _add_batch(tx: Transaction, command: AddJobs, snapshot: _Snapshot) -> Applied:
+    run = _DeduplicatingWriter(tx, command, snapshot).run
+    can_reject = tx.has_size_limit(command.jobs) or any(new.key for new in command.jobs)
+    result = tx.undo_if_rejected(run) if command.atomic and can_reject else run()
+    return Applied(result, []) if isinstance(result, Rejection) else result
+
+
+class _DeduplicatingWriter(batch_writer.AddJobsWriter):
+    """Deduplicates the jobs of one command in order, and then writes them with a fixed number of statements."""
+
+    def __init__(self, tx: Transaction, command: AddJobs, snapshot: _Snapshot) -> None:
         super().__init__(tx)
-        self._new_groups = groups or {}
-        self._duplicates: list[tuple[NewJob, Earlier]] = []
-        self._responses: dict[str, LastResponse] = {}
-        self._new_responses: dict[str, LastResponse] = {}
-        self._keyed = False
+        # A later item can replace an earlier one, so no job starts until the dispatcher runs in this transaction.
+        self._take_slot = protocol.no_slot
+        self._command = command
+        self._snapshot = snapshot
+        self._changed: dict[Key, Reservation] = {}
+        self._known = ChainMap({}, snapshot.jobs)
+        self._duplicate_receipts: list[Row] = []
+        self._states = bytearray()
+        self._earlier: list[Earlier] = []
+        self._replaced: dict[int, JobRef] = {}
+        self._counts: dict[str, Counter[str]] = defaultdict(Counter)
+        self._effects: list[Effect] = []
 
-    def prefetch(self, group: list[AddJobs]) -> None:
-        """Load the producer responses, receipts and custom IDs that the commands need, with one statement each."""
-        db = self._tx.db
-        producer_ids = {command.producer_id for command in group if command.producer_id}
-        if unknown := [name for name in producer_ids if self._tx.cached_response(name) is None]:
-            for producer, seq, response in db.run_each("get_producers", sorted({*unknown, *map(unscoped, unknown)})):
-                self._responses[producer] = (seq, _unpack_response(response))
-        keyed = [new for command in group for new in command.jobs if new.key or new.custom_id]
-        self._keyed = bool(keyed)
-        if keyed:
-            self.prefetch_receipts(keyed)
-
-    def add(self, command: AddJobs) -> Applied:
-        """Validate one command and buffer its jobs."""
+    def run(self) -> Applied | Rejection:
+        command, first = self._command, self._tx.staged.next_number
+        self.prefetch([command])
         if command.producer_id and (stored := self._replayed_response(command)) is not None:
             return Applied(stored, [])
-        decided = self._classify(command)
-        if isinstance(decided, Rejection):
-            return Applied(decided, [])
-        new_jobs, earlier, rejected = decided
-        first = self._tx.staged.next_number
-        effects: list[Effect] = []
-        self._take_slot = self._tx.take_slot if creation.start_in_order(new_jobs) else protocol.no_slot
-        states = self._create(new_jobs, effects)
-        if earlier:
-            earlier = [_with_state(entry, first, states) for entry in earlier]
-        response = AddedJobs(first, self._tx.now_ms, earlier, rejected)
-        if command.producer_id:
-            self._responses[command.producer_id] = self._new_responses[command.producer_id] = (command.seq, response)
-        self._record_added(new_jobs, earlier, command, effects)
-        return Applied(msgspec.structs.replace(response, states=states), effects)
-
-    def flush(self) -> None:
-        """Write all buffered rows."""
-        super().flush()
-        # A duplicate can match a job of this writer, whose ADDED event must come first.
-        for new, entry in self._duplicates:
-            self._tx.log.add(
-                events.Kind.DUPLICATE, new.queue, new.name, entry.state, 0, entry.ref.number, entry.ref.created_ms, 0,
-                matched_by=entry.matched_by,
-            )  # fmt: skip
-        for name, (seq, response) in self._new_responses.items():
-            self._store_response(name, seq, response)
-
-    def _store_response(self, producer: str, seq: int, response: AddedJobs) -> None:
-        staged, stored = self._tx.staged, Response(seq, _pack_response(response), self._tx.now_ms)
-        if response.earlier or response.rejected or response.replaced:
-            # Such a response can be large, so it is not cached, and a retry must find it in its table.
-            bookkeeping.put_producers(self._tx.db, {producer: stored})
-            staged.responses.pop(producer, None)
-            staged.producers[producer] = None
-            staged.must_fold |= producer in self._tx.cache.unfolded.producers
-        else:
-            staged.producers[producer], staged.responses[producer] = (seq, response), stored
-
-    def _replayed_response(self, command: AddJobs) -> AddedJobs | Rejection | None:
-        producer = command.producer_id
-        known = self._responses.get(producer) or self._tx.cached_response(producer)
-        # Fall back to a response that was stored under the producer ID without its identity tag (see `client_ids`).
-        known = known or self._responses.get(unscoped(producer))
-        if known is None:
-            return None
-        seq, response = known
-        if command.seq > seq:
-            return None
-        if command.seq == seq:
-            return response
-        return rejections.sequence_stale(command.producer_id, command.seq, seq)
-
-    def _classify(self, command: AddJobs) -> tuple[list[NewJob], list[Earlier], list[Rejection]] | Rejection:
-        if not self._keyed and not self._tx.has_size_limit(command.jobs):
-            return command.jobs, [], []
-        new_jobs: list[NewJob] = []
-        earlier: list[Earlier] = []
-        rejected: list[Rejection] = []
-        siblings: dict[ReceiptKey, receipt.Receipt] = {}
-        sibling_ids: dict[custom_ids.Key, custom_ids.Match] = {}
-        capacity: dict[str, int] = {}
+        rejected = []
         for index, new in enumerate(command.jobs):
-            decision = self._match_key(new, siblings) if new.key else None
-            if decision is None:
-                if match := new.custom_id and (sibling_ids.get((new.queue, new.custom_id)) or self.find_custom_id(new)):
-                    earlier.append(Earlier(index, match.ref, match.state, BY_CUSTOM_ID))
-                    continue
-                decision = self._reserve_capacity(new.queue, capacity)
-            if decision is None:
-                number = self._tx.staged.next_number + len(new_jobs)
-                if new.custom_id:
-                    sibling_ids[new.queue, new.custom_id] = custom_ids.Match(JobRef(number, self._tx.now_ms), 0)
-                if new.key:
-                    siblings[receipt_key(new)] = new_receipt(new, number, self._tx.now_ms)
-                new_jobs.append(new)
-            elif isinstance(decision, Rejection):
-                decision = msgspec.structs.replace(decision, index=index)
+            if (rejection := self._add_item(index, new)) is not None:
+                rejected.append(replace(rejection, index=index))
                 if command.atomic:
-                    return decision
-                rejected.append(decision)
-            else:
-                earlier.append(Earlier(index, decision, self._state_of(decision)))
-        return new_jobs, earlier, rejected
+                    return rejected[0]
+        response = AddedJobs(first, self._tx.now_ms, self._earlier, rejected, replaced=self._replaced or None)
+        if command.producer_id:
+            self._new_responses[command.producer_id] = (command.seq, response)
+        self._write()
+        return Applied(replace(response, states=bytes(self._states)), self._effects)
 
-    def _reserve_capacity(self, queue: str, capacity: dict[str, int]) -> Rejection | None:
-        limit = self._tx.size_limit(queue)
-        if not limit:
+    def _add_item(self, index: int, new: NewJob) -> Rejection | None:
+        # Check the idempotency key first, so that a retried call cannot replace a newer job or extend a debounce
+        # window.
+        match = self._match_key(new, {}) if new.key else None
+        if isinstance(match, Rejection):
+            return match
+        if match is not None:
+            job = self._known.get(match.number)
+            self._drop(new, Earlier(index, match, job.state if job else self._state_of(match), _BY_RECEIPT))
             return None
-        if queue not in capacity:
-            capacity[queue] = limit - self._unfinished(queue)
-        capacity[queue] -= 1
-        return limits.queue_full(queue, limit) if capacity[queue] < 0 else None
+        if holder := self.find_custom_id(new):
+            self._drop(new, Earlier(index, holder.ref, holder.state, batch_writer.BY_CUSTOM_ID))
+            return None
+        if new.deduplication is not None:
+            return self._deduplicate(index, new, new.deduplication)
+        if (full := self._check_size(new)) is None:
+            self._create_one(new)
+        return full
 
-    def _match_key(self, new: NewJob, siblings: dict[ReceiptKey, receipt.Receipt]) -> JobRef | Rejection | None:
-        """Return the existing job with this key, a rejection, or None if the key is unused."""
-        held = siblings.get(receipt_key(new)) or self._receipts.get(receipt_key(new))
-        return receipt.deduplicate(held, new) if held is not None else None
+    def _deduplicate(self, index: int, new: NewJob, option: Deduplication) -> Rejection | None:
+        tx = self._tx
+        key, ref = (tx.get_or_create_queue(new.queue).id, option.id), JobRef(tx.staged.next_number, tx.now_ms)
+        current = self._changed.get(key) or self._snapshot.reservations.get(key)
+        holder = self._known.get(current.holder.number) if current else None
+        decision = deduplication.decide(option, ref, current, holder, tx.now_ms)
+        reservation = decision.reservation
+        if decision.duplicate:
+            self._drop(new, Earlier(index, reservation.holder, holder.state if holder else 0, _BY_DEDUPLICATION))
+            if new.key and not new.singleton:
+                self._put_receipt(new, reservation.holder, holder)
+        else:
+            if decision.replaces is not None:
+                self._replace(index, self._known[decision.replaces.number])
+            elif (full := self._check_size(new)) is not None:
+                return full
+            if option.mode is Mode.DEBOUNCE and not (new.delay_ms or new.run_at_ms):
+                new = replace(new, delay_ms=option.ttl_ms)
+            self._create_one(new, partial(self._remember, successor=reservation.pending == ref))
+        if reservation is not current:
+            self._changed[key] = reservation
+        return None
 
-    def _state_of(self, ref: JobRef) -> int:
-        holder = self._holders.get(ref.number)
-        return int(holder.state) if holder is not None else 0
+    def _check_size(self, new: NewJob) -> Rejection | None:
+        # Replaced jobs are deleted at the end, so the queue's counts still include them.
+        return self.check_capacity(new.queue, -self._counts[new.queue]["replaced"])
 
-    def _record_added(
-        self,
-        new_jobs: list[NewJob],
-        earlier: list[Earlier],
-        command: AddJobs,
-        effects: list[Effect],
-    ) -> None:
-        queues = [new.queue for new in new_jobs]
-        if not earlier and len(set(queues)) == 1:
-            effects.append(protocol.Added(queues[0], len(queues), 0))
-            return
-        created = Counter(queues)
-        duplicates: dict[str, int] = {}
-        for entry in earlier:
-            new = command.jobs[entry.index]
-            duplicates[new.queue] = duplicates.get(new.queue, 0) + 1
-            self._duplicates.append((new, entry))
-        effects += [
-            protocol.Added(queue, created[queue], duplicates.get(queue, 0)) for queue in {**created, **duplicates}
+    def _create_one(self, new: NewJob, adjust: Callable[[Job], Job] | None = None) -> None:
+        self._counts[new.queue]["added"] += 1
+        self._states += self._create([new], self._effects, adjust=adjust)
+
+    def _remember(self, job: Job, *, successor: bool) -> Job:
+        job = self._known[job.number] = deduplication.make_successor(job) if successor else job
+        return job
+
+    def _drop(self, new: NewJob, entry: Earlier) -> None:
+        self._earlier.append(entry)
+        self._counts[new.queue]["deduplicated" if entry.matched_by == _BY_DEDUPLICATION else "existing"] += 1
+        self._duplicates.append((new, entry))
+
+    def _replace(self, index: int, job: Job) -> None:
+        self._replaced[index] = job.ref
+        self._counts[job.queue]["replaced"] += 1
+        self._custom_ids.pop((job.queue, job.custom_id), None)
+        receipt = self._receipts.get(key := (job.queue, job.name, job.key))
+        if receipt is not None and receipt.singleton and receipt.number == job.number:
+            del self._receipts[key]
+
+    def _put_receipt(self, new: NewJob, ref: JobRef, holder: Job | None) -> None:
+        """Store a dropped duplicate's idempotency key, so that a retry creates no job once deduplication has ended."""
+        queue, now = self._tx.get_or_create_queue(new.queue), self._tx.now_ms
+        # When a job finishes, it sets the expiry time of its own idempotency key only. Any other key that refers to the
+        # job needs an expiry time now.
+        is_own = holder and not holder.terminal and (holder.name, holder.key) == (new.name, new.key)
+        expires_at = None if is_own else now + policies.merge(new.policy, queue.defaults).receipt_ttl_ms
+        key = (new.queue, new.name, new.key)
+        self._receipts[key] = Receipt(*key, False, ref.number, ref.created_ms, new.digest, now, expires_at or 0)
+        self._duplicate_receipts.append(
+            (queue.id, new.name, new.key, ref.number, ref.created_ms, expires_at, new.digest)
+        )
+
+    def _write(self) -> None:
+        tx = self._tx
+        self.flush()
+        if self._duplicate_receipts:
+            tx.db.run_rows("put_duplicate_receipts", self._duplicate_receipts, tx.now_ms)
+        reservation_rows.save(tx.db, self._changed)
+        self._effects += removals.delete_all(tx, [self._known[ref.number] for ref in self._replaced.values()])
+        # The command can no longer be rejected, so the commands that follow it may see its changes.
+        self._snapshot.reservations |= self._changed
+        self._snapshot.jobs |= self._known.maps[0]
+        for ref in self._replaced.values():
+            del self._snapshot.jobs[ref.number]
+        self._effects += [
+            protocol.Added(queue, count["added"], count["existing"], "api", count["deduplicated"], count["replaced"])
+            for queue, count in self._counts.items()
         ]
-
-
-def _with_state(entry: Earlier, first: int, states: bytes) -> Earlier:
-    """Fill in the state of a duplicate whose original was created by the same command."""
-    if entry.ref.number < first:
-        return entry
-    return msgspec.structs.replace(entry, state=states[entry.ref.number - first])

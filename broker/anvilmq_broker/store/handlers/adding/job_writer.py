@@ -186,7 +186,7 @@ class JobWriter:
         self._counted = len(self._jobs)
         queue = self._tx.find_queue(name)
         stored = self._tx.open_jobs(queue) if queue else 0
-        return stored + self._per_queue.get(name, 0) + self._tx.staged.steps.jobs.get(name, 0)
+        return stored + self._per_queue.get(name, 0) + self._tx.staged.deferred.jobs.get(name, 0)
 
     def _create(
         self,

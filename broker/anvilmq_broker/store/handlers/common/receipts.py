@@ -75,7 +75,7 @@ def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
         holder = holders.setdefault(key, job.ref)
         if holder != job.ref:
             conflicts[job.number] = rejections.key_held(job, holder)
-        elif tx.staged.steps.reserves_key(job.queue, job.name, job.key):
+        elif tx.staged.deferred.reserves_key(job.queue, job.name, job.key):
             conflicts[job.number] = BLOCKED
     return conflicts
 

@@ -20,16 +20,16 @@ from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, NewNode
 from anvilmq_broker.domain.messages.long_calls import BulkAccepted, BulkFinished
 from anvilmq_broker.domain.queues import receipt
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.deferred_work import InsertFlows, reserved_names
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.graphs import creation as graph_creation
-from anvilmq_broker.store.pending_steps import InsertFlows, reserved_names
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
 
 Nodes = Sequence[NewNode]
 Key = tuple[str, str, str]
 
-NODES_PER_STEP: Final = 1_000
+NODES_PER_TASK: Final = 1_000
 _decode_flows: Final = msgspec.msgpack.Decoder(list[list[NewNode]]).decode
 
 
@@ -48,16 +48,16 @@ def _add_one(tx: Transaction, writer: JobWriter, command: AddFlows) -> Applied:
         rejection = flow.check_size(nodes, tx.limits) or validator.check(nodes, "root")
         if rejection is not None:
             return Applied(rejection if rejection is protocol.BLOCKED else replace(rejection, index=index), [])
-    if costs.needs_steps(command):
+    if costs.needs_deferral(command):
         return _accept(tx, command)
     effects: list[Effect] = []
     return Applied(AddedFlows(_create_all(tx, writer, command.flows, effects)), effects)
 
 
 def _accept(tx: Transaction, command: AddFlows) -> Applied:
-    """Store validated flows as pending steps. Once this commits, all of them will be created, even after a crash."""
-    assert not tx.staged.steps.inserts, "the previous bulk add has not finished"
-    steps = tx.staged.steps.with_results([])
+    """Store validated flows as deferred tasks. Once this commits, all of them will be created, even after a crash."""
+    assert not tx.staged.deferred.inserts, "the previous bulk add has not finished"
+    tasks = tx.staged.deferred.with_results([])
     highest_order: dict[tuple[str, str], int] = {}
     for flows in _slices(command.flows):
         jobs = [node.job for nodes in flows for node in nodes]
@@ -65,11 +65,11 @@ def _accept(tx: Transaction, command: AddFlows) -> Applied:
         held_groups = frozenset(group for group, order in orders if order < highest_order.get(group, order))
         for group, order in orders:
             highest_order[group] = max(order, highest_order.get(group, order))
-        step = InsertFlows(Counter([job.queue for job in jobs]), reserved_names(jobs), held_groups)
+        task = InsertFlows(Counter([job.queue for job in jobs]), reserved_names(jobs), held_groups)
         payload = msgspec.msgpack.encode(flows)
         tx.staged.bytes += len(payload)
-        steps = steps.add(tx.db, step, payload)
-    tx.staged.steps = steps
+        tasks = tasks.add(tx.db, task, payload)
+    tx.staged.deferred = tasks
     return Applied(BulkAccepted(), [])
 
 
@@ -77,19 +77,19 @@ def _slices(flows: Sequence[Nodes]) -> Iterator[Sequence[Nodes]]:
     start = size = 0
     for end, nodes in enumerate(flows, 1):
         size += len(nodes)
-        if size >= NODES_PER_STEP or end == len(flows):
+        if size >= NODES_PER_TASK or end == len(flows):
             yield flows[start:end]
             start, size = end, 0
 
 
-def insert_accepted(tx: Transaction, step: InsertFlows, payload: bytes) -> Applied:
-    """Create the flows of one step of a bulk add."""
+def insert_accepted(tx: Transaction, task: InsertFlows, payload: bytes) -> Applied:
+    """Create the flows of one task of a bulk add."""
     effects: list[Effect] = []
-    for queue, group_id in sorted(step.held_groups):
+    for queue, group_id in sorted(task.held_groups):
         tx.touch_group(tx.get_or_create_queue(queue).id, group_id)
-    results = [*tx.staged.steps.bulk_results, *_insert(tx, _decode_flows(payload), effects)]
-    tx.staged.steps = tx.staged.steps.with_results(results)
-    return Applied(Done() if tx.staged.steps.inserts else BulkFinished(_response(results)), effects)
+    results = [*tx.staged.deferred.bulk_results, *_insert(tx, _decode_flows(payload), effects)]
+    tx.staged.deferred = tx.staged.deferred.with_results(results)
+    return Applied(Done() if tx.staged.deferred.inserts else BulkFinished(_response(results)), effects)
 
 
 def _insert(tx: Transaction, flows: Sequence[Nodes], effects: list[Effect]) -> Sequence[JobRef | Rejection]:
@@ -160,7 +160,7 @@ class Validator:
 
     def check(self, nodes: Nodes, field: str) -> Rejection | None:
         """Return a rejection if the nodes cannot be added. `field` is the request field that contains them."""
-        if self._tx.staged.steps.conflicts_with(node.job for node in nodes):
+        if self._tx.staged.deferred.conflicts_with(node.job for node in nodes):
             return protocol.BLOCKED
         bounded = self._tx.has_size_limit(node.job for node in nodes)
         for index, node in enumerate(nodes):

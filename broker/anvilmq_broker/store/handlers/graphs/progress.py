@@ -1,7 +1,7 @@
 """Moves graphs forward after the changes that a handler made, within a budget for each transaction.
 
 Handlers only note which nodes may be able to proceed. Examining a node reads everything from the rows, so it is safe to
-examine one late, or more than once. Nodes that do not fit in the budget are left to a pending step.
+examine one late, or more than once. Nodes that do not fit in the budget are left to a deferred task.
 """
 
 from __future__ import annotations
@@ -9,14 +9,14 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq_broker.domain.messages.common import Done
+from anvilmq_broker.store.deferred_work import AdvanceGraphs
 from anvilmq_broker.store.handlers.graphs.waves import Wave
-from anvilmq_broker.store.pending_steps import AdvanceGraphs
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.rows.graph_rows import ROWS_PER_UNIT
 from anvilmq_broker.store.transaction import Transaction
 
 BUDGET: Final = 400
-"""Units of work per transaction, and again per pending step. See `graph_rows` for the unit."""
+"""Units of work per transaction, and again per deferred task. See `graph_rows` for the unit."""
 _WAVE_UNITS: Final = 8
 """The cost of a wave's statements. It limits how far one transaction follows a chain of skipped steps."""
 _MAX_CANDIDATES: Final = 1_000
@@ -32,7 +32,7 @@ def advance(tx: Transaction) -> list[Effect]:
         if not staged.graph_nodes:
             return effects
         if staged.graph_work >= BUDGET:
-            staged.steps = staged.steps.add(tx.db, AdvanceGraphs(sorted(staged.graph_nodes)))
+            staged.deferred = staged.deferred.add(tx.db, AdvanceGraphs(sorted(staged.graph_nodes)))
             staged.graph_nodes = set()
             return effects
         if numbers := _take_ready(tx):
@@ -41,13 +41,13 @@ def advance(tx: Transaction) -> list[Effect]:
 
 
 def resume(tx: Transaction, step: AdvanceGraphs) -> Applied:
-    """Continue with the nodes of a pending step, and of the steps after it while there is room for them."""
+    """Continue with the nodes of a deferred task, and of the steps after it while there is room for them."""
     staged = tx.staged
     staged.graph_nodes.update(step.nodes)
-    for step_id, following in staged.steps.by_id.items():
+    for step_id, following in staged.deferred.by_id.items():
         if len(staged.graph_nodes) >= BUDGET or not isinstance(following, AdvanceGraphs):
             break
-        staged.steps, _ = staged.steps.take(tx.db, step_id)
+        staged.deferred, _ = staged.deferred.take(tx.db, step_id)
         staged.graph_nodes.update(following.nodes)
     staged.graph_work = 0
     return Applied(Done(), advance(tx))

@@ -20,7 +20,7 @@ from anvilmq_broker.domain.queues.groups import Group, GroupState
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.pending_steps import RecomputeGroups
+from anvilmq_broker.store.deferred_work import RecomputeGroups
 from anvilmq_broker.store.ready_queue import NEVER, UNKNOWN
 from anvilmq_broker.store.rows import group_rows
 from anvilmq_broker.store.rows.job_rows import DeliveryRow
@@ -29,7 +29,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 _PAGE_SIZE: Final = 1_000
 _HELD_UNTIL_MS: Final = 1 << 47
-"""A ready time in the distant future. The step that holds a group recomputes it."""
+"""A ready time in the distant future. The task that holds a group recomputes it."""
 
 
 def refresh(tx: Transaction) -> None:
@@ -112,22 +112,22 @@ def follow_clock(tx: Transaction, queue: Queue, back_ms: int) -> None:
     _recompute_all(tx, queue)
 
 
-def recompute_page(tx: Transaction, step: RecomputeGroups) -> None:
+def recompute_page(tx: Transaction, task: RecomputeGroups) -> None:
     """Recompute one page of a queue's groups, and leave the rest to a later transaction."""
     refresh(tx)
-    queue = tx.get_or_create_queue(step.queue)
-    rows = tx.db.run("groups_from", queue.id, step.first_group, _PAGE_SIZE + 1)
+    queue = tx.get_or_create_queue(task.queue)
+    rows = tx.db.run("groups_from", queue.id, task.first_group, _PAGE_SIZE + 1)
     _recompute_pages(tx, queue, rows[:_PAGE_SIZE])
     if len(rows) > _PAGE_SIZE:
         next_group, _ = rows[-1]
-        tx.staged.steps = tx.staged.steps.add(tx.db, replace(step, first_group=next_group))
+        tx.staged.deferred = tx.staged.deferred.add(tx.db, replace(task, first_group=next_group))
 
 
 def _recompute_all(tx: Transaction, queue: Queue) -> None:
     """Start recomputing every group of a queue. This replaces any pass over them that is still in progress."""
-    for step_id, step in tx.staged.steps.by_id.items():
-        if isinstance(step, RecomputeGroups) and step.queue == queue.name:
-            tx.staged.steps, _ = tx.staged.steps.take(tx.db, step_id)
+    for task_id, task in tx.staged.deferred.by_id.items():
+        if isinstance(task, RecomputeGroups) and task.queue == queue.name:
+            tx.staged.deferred, _ = tx.staged.deferred.take(tx.db, task_id)
     recompute_page(tx, RecomputeGroups(queue.name))
 
 
@@ -181,7 +181,7 @@ def _recompute(
     `changes` holds the change in each group's number of unfinished jobs. `starts` holds how many jobs each group just
     started, and its new sequence number in the ready queue.
     """
-    now, writes, held = tx.now_ms, _Writes(tx, queue), tx.staged.steps.held_groups
+    now, writes, held = tx.now_ms, _Writes(tx, queue), tx.staged.deferred.held_groups
     for group in group_rows.load(tx.db, queue.id, tx.controls(queue).settings, list(changes)):
         group.members += changes[group.group_id]
         if starts:

@@ -57,7 +57,7 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
     while len(started) < len(slots) and size < MAX_CLAIMED_BYTES:
         free = slots[len(started) : len(started) + _PAGE_SIZE]
         heads = (suspects.heads_without_suspects if skip_suspects else _heads)(tx, queue, above, len(free))
-        if tx.staged.steps.by_id and (early := gate.postpone_early_heads(tx, queue, heads)):
+        if tx.staged.deferred.by_id and (early := gate.postpone_early_heads(tx, queue, heads)):
             # Each postponed job uses up a slot, which bounds the work of this claim.
             slots = slots[:-early]
             continue
@@ -65,7 +65,7 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
             above, is_full = heads[0].priority - 1, len(heads) == len(free)
             if may_have_followers and not is_full:
                 heads += followers.find(tx, queue, heads, len(free) - len(heads))
-            elif started and not (is_full or skip_suspects or tx.staged.steps.by_id):
+            elif started and not (is_full or skip_suspects or tx.staged.deferred.by_id):
                 # The jobs are spread over several priorities, so read the remaining ones together.
                 heads += ready_queue.load(tx.db, _independent_jobs(tx, queue, above, len(free))[len(heads) :])
                 is_full = len(heads) == len(free)

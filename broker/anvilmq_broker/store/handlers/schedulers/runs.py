@@ -67,7 +67,7 @@ class RunStarter:
             nodes = self._render_flow(definition.name, spec.flow, run)
         else:
             nodes = [NewNode(spec.job)] if spec.job is not None else rejections.no_target(definition.name)
-        if not isinstance(nodes, Rejection) and self._tx.staged.steps.conflicts_with(node.job for node in nodes):
+        if not isinstance(nodes, Rejection) and self._tx.staged.deferred.conflicts_with(node.job for node in nodes):
             return protocol.BLOCKED
         return nodes
 

@@ -14,9 +14,9 @@ import pytest
 from anvilmq import outcomes
 from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
-from anvilmq._worker.outbox import PendingSettlement
+from anvilmq._worker.execution import AttemptExecutor
+from anvilmq._worker.frames import PendingSettlement
 from anvilmq._worker.pools import Slots
-from anvilmq._worker.runner import Runner
 from anvilmq._worker.settlements import replace_rejected
 from anvilmq.context import Interrupted, Job, current_job
 from anvilmq_proto.v1 import types_pb2 as types
@@ -32,13 +32,13 @@ class Args(msgspec.Struct):
 class Quota(Exception): ...
 
 
-class RunnerHarness:
+class ExecutorHarness:
     def __init__(self) -> None:
         self.endings: list[AttemptResult] = []
         self.seen: list[tuple[str, float | None]] = []
         self.slots = Slots(1, ["images"], 1)
         self.ticks = iter(range(1, 1_000))
-        self.runner = Runner(
+        self.executor = AttemptExecutor(
             codec=None,
             settle=lambda _, ending: self.endings.append(ending),
             observers=[self],
@@ -72,11 +72,11 @@ class RunnerHarness:
         return attempt
 
     async def run(self, attempt: Attempt) -> AttemptResult:
-        await self.runner.run(attempt)
+        await self.executor.run(attempt)
         return self.endings[-1]
 
     def run_sync(self, attempt: Attempt) -> AttemptResult:
-        contextvars.copy_context().run(self.runner.run_sync, attempt)
+        contextvars.copy_context().run(self.executor.run_sync, attempt)
         return self.endings[-1]
 
 
@@ -86,8 +86,8 @@ def settlement(ending: AttemptResult) -> wire.Settlement:
 
 
 @pytest.fixture
-def harness() -> RunnerHarness:
-    return RunnerHarness()
+def harness() -> ExecutorHarness:
+    return ExecutorHarness()
 
 
 def raising(error: BaseException) -> Callable[..., Any]:
@@ -98,7 +98,7 @@ def raising(error: BaseException) -> Callable[..., Any]:
 
 
 @rule("1.8")
-async def test_return_value_becomes_the_result(harness: RunnerHarness) -> None:
+async def test_return_value_becomes_the_result(harness: ExecutorHarness) -> None:
     async def handler(job: Job, args: Args) -> dict[str, int]:
         return {"doubled": args.width * 2}
 
@@ -110,19 +110,19 @@ async def test_return_value_becomes_the_result(harness: RunnerHarness) -> None:
 
 
 @rule("1.8")
-def test_sync_return_value_becomes_the_result(harness: RunnerHarness) -> None:
+def test_sync_return_value_becomes_the_result(harness: ExecutorHarness) -> None:
     message = settlement(harness.run_sync(harness.attempt(lambda job, args: args.width, Args, data=b'{"width": 3}')))
     assert (message.outcome, message.result) == (wire.SETTLE_OUTCOME_COMPLETE, b"3")
 
 
-async def test_returning_none_completes_without_a_result(harness: RunnerHarness) -> None:
+async def test_returning_none_completes_without_a_result(harness: ExecutorHarness) -> None:
     async def handler(job: Job, args: None) -> None: ...
 
     message = settlement(await harness.run(harness.attempt(handler)))
     assert (message.outcome, message.result, message.result_content_type) == (wire.SETTLE_OUTCOME_COMPLETE, b"", "")
 
 
-async def test_unserializable_result_fails_permanently(harness: RunnerHarness) -> None:
+async def test_unserializable_result_fails_permanently(harness: ExecutorHarness) -> None:
     async def handler(job: Job, args: None) -> object:
         return object()
 
@@ -131,7 +131,7 @@ async def test_unserializable_result_fails_permanently(harness: RunnerHarness) -
     assert message.error.type == "anvilmq.errors.PayloadInvalid"
 
 
-async def test_oversized_result_fails_permanently(harness: RunnerHarness) -> None:
+async def test_oversized_result_fails_permanently(harness: ExecutorHarness) -> None:
     async def handler(job: Job, args: None) -> str:
         return "x"
 
@@ -152,41 +152,41 @@ async def test_oversized_result_fails_permanently(harness: RunnerHarness) -> Non
 
 
 @rule("1.6")
-async def test_exception_is_a_retryable_failure(harness: RunnerHarness) -> None:
+async def test_exception_is_a_retryable_failure(harness: ExecutorHarness) -> None:
     message = settlement(await harness.run(harness.attempt(raising(ValueError("no such file")))))
     assert (message.outcome, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, False)
     assert not message.HasField("retry_after_ms")
     assert (message.error.type, message.error.message) == ("ValueError", "no such file")
     assert "in handler" in message.error.stack
-    assert "anvilmq/_worker/runner.py" not in message.error.stack
+    assert "anvilmq/_worker/execution.py" not in message.error.stack
 
 
 @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), asyncio.CancelledError(), StopAsyncIteration()])
-async def test_base_exceptions_do_not_escape(harness: RunnerHarness, error: BaseException) -> None:
+async def test_base_exceptions_do_not_escape(harness: ExecutorHarness, error: BaseException) -> None:
     message = settlement(await harness.run(harness.attempt(raising(error))))
     assert (message.outcome, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, False)
 
 
-async def test_an_exception_named_in_no_retry_on_is_final(harness: RunnerHarness) -> None:
+async def test_an_exception_named_in_no_retry_on_is_final(harness: ExecutorHarness) -> None:
     ending = await harness.run(harness.attempt(raising(Quota("used up"))))
     assert settlement(ending).non_retryable
     assert ending.is_final
 
 
 @rule("1.6")
-async def test_retry_sets_the_delay_of_the_next_attempt(harness: RunnerHarness) -> None:
+async def test_retry_sets_the_delay_of_the_next_attempt(harness: ExecutorHarness) -> None:
     message = settlement(await harness.run(harness.attempt(raising(outcomes.Retry("busy", after="30s")))))
     assert (message.outcome, message.retry_after_ms, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, 30_000, False)
     assert (message.error.type, message.error.message) == ("Retry", "busy")
 
 
-async def test_zero_retry_delay_is_sent_explicitly(harness: RunnerHarness) -> None:
+async def test_zero_retry_delay_is_sent_explicitly(harness: ExecutorHarness) -> None:
     message = settlement(await harness.run(harness.attempt(raising(outcomes.Retry(after="0")))))
     assert message.HasField("retry_after_ms")
 
 
 @rule("1.6")
-async def test_fail_is_not_retryable(harness: RunnerHarness) -> None:
+async def test_fail_is_not_retryable(harness: ExecutorHarness) -> None:
     message = settlement(await harness.run(harness.attempt(raising(outcomes.Fail("no such user")))))
     assert (message.outcome, message.non_retryable, message.error.message) == (
         wire.SETTLE_OUTCOME_FAIL,
@@ -195,7 +195,7 @@ async def test_fail_is_not_retryable(harness: RunnerHarness) -> None:
     )
 
 
-async def test_invalid_payload_fails_permanently_with_the_field_path(harness: RunnerHarness) -> None:
+async def test_invalid_payload_fails_permanently_with_the_field_path(harness: ExecutorHarness) -> None:
     async def handler(job: Job, args: Args) -> None:
         raise AssertionError("is not called")
 
@@ -205,13 +205,13 @@ async def test_invalid_payload_fails_permanently_with_the_field_path(harness: Ru
 
 
 @rule("1.7")
-async def test_release_sends_its_delay_and_reason(harness: RunnerHarness) -> None:
+async def test_release_sends_its_delay_and_reason(harness: ExecutorHarness) -> None:
     message = settlement(await harness.run(harness.attempt(raising(outcomes.Release("not ready", delay="10s")))))
     assert (message.outcome, message.delay_ms, message.reason) == (wire.SETTLE_OUTCOME_RELEASE, 10_000, "not ready")
 
 
 @rule("1.9")
-async def test_a_cancelled_handler_cleans_up_and_settles(harness: RunnerHarness) -> None:
+async def test_a_cancelled_handler_cleans_up_and_settles(harness: ExecutorHarness) -> None:
     cleaned = []
     entered = asyncio.Event()
 
@@ -233,7 +233,7 @@ async def test_a_cancelled_handler_cleans_up_and_settles(harness: RunnerHarness)
 
 
 @rule("1.9")
-def test_sync_handler_is_interrupted_by_check(harness: RunnerHarness) -> None:
+def test_sync_handler_is_interrupted_by_check(harness: ExecutorHarness) -> None:
     def handler(job: Job, args: None) -> None:
         attempt.interrupt(Cause.SHUTDOWN, "")
         assert job.cancelled
@@ -246,7 +246,7 @@ def test_sync_handler_is_interrupted_by_check(harness: RunnerHarness) -> None:
 
 @pytest.mark.parametrize("cause", [Cause.LEASE_LOST, Cause.ATTEMPT_TIMEOUT, Cause.REMOVED, Cause.CHILD_FAILED])
 @pytest.mark.parametrize("end", ["return", "raise"])
-def test_lost_lease_is_never_settled(harness: RunnerHarness, cause: Cause, end: str) -> None:
+def test_lost_lease_is_never_settled(harness: ExecutorHarness, cause: Cause, end: str) -> None:
     def handler(job: Job, args: None) -> str:
         attempt.interrupt(cause, "")
         if end == "raise":
@@ -257,7 +257,7 @@ def test_lost_lease_is_never_settled(harness: RunnerHarness, cause: Cause, end: 
     assert harness.run_sync(attempt).settlement is None
 
 
-def test_check_raises_with_the_cause(harness: RunnerHarness) -> None:
+def test_check_raises_with_the_cause(harness: ExecutorHarness) -> None:
     causes: list[Cause] = []
 
     def handler(job: Job, args: None) -> None:
@@ -274,7 +274,7 @@ def test_check_raises_with_the_cause(harness: RunnerHarness) -> None:
     assert causes == [Cause.LEASE_LOST]
 
 
-def test_only_a_lost_lease_overrides_an_earlier_cause(harness: RunnerHarness) -> None:
+def test_only_a_lost_lease_overrides_an_earlier_cause(harness: ExecutorHarness) -> None:
     attempt = harness.attempt(raising(ValueError()))
     assert attempt.interrupt(Cause.CANCEL_REQUESTED, "")
     assert not attempt.interrupt(Cause.SHUTDOWN, "")
@@ -283,7 +283,7 @@ def test_only_a_lost_lease_overrides_an_earlier_cause(harness: RunnerHarness) ->
     assert attempt.cause is Cause.REMOVED
 
 
-async def test_an_attempt_interrupted_before_its_start_never_calls_the_handler(harness: RunnerHarness) -> None:
+async def test_an_attempt_interrupted_before_its_start_never_calls_the_handler(harness: ExecutorHarness) -> None:
     attempt = harness.attempt(raising(AssertionError("is not called")))
     attempt.interrupt(Cause.CANCEL_REQUESTED, "")
     assert settlement(await harness.run(attempt)).outcome == wire.SETTLE_OUTCOME_RELEASE
@@ -291,24 +291,24 @@ async def test_an_attempt_interrupted_before_its_start_never_calls_the_handler(h
     assert harness.slots.running == 0
 
 
-async def test_slot_is_freed_before_settlement(harness: RunnerHarness) -> None:
+async def test_slot_is_freed_before_settlement(harness: ExecutorHarness) -> None:
     running = []
 
     async def handler(job: Job, args: None) -> None: ...
 
-    harness.runner._settle = lambda *_: running.append(harness.slots.running)
-    await harness.runner.run(harness.attempt(handler))
+    harness.executor._settle = lambda *_: running.append(harness.slots.running)
+    await harness.executor.run(harness.attempt(handler))
     assert running == [0]
 
 
-async def test_run_returns_the_next_queued_attempt(harness: RunnerHarness) -> None:
+async def test_run_returns_the_next_queued_attempt(harness: ExecutorHarness) -> None:
     async def handler(job: Job, args: None) -> None: ...
 
     first, second = harness.attempt(handler), harness.attempt(handler, token="t2")
-    assert await harness.runner.run(first) is second
+    assert await harness.executor.run(first) is second
 
 
-async def test_current_job_is_set_inside_the_handler(harness: RunnerHarness) -> None:
+async def test_current_job_is_set_inside_the_handler(harness: ExecutorHarness) -> None:
     matches = []
 
     async def handler(job: Job, args: None) -> None:
@@ -320,14 +320,14 @@ async def test_current_job_is_set_inside_the_handler(harness: RunnerHarness) -> 
     assert matches == [True]
 
 
-async def test_error_is_truncated_and_sanitized(harness: RunnerHarness) -> None:
+async def test_error_is_truncated_and_sanitized(harness: ExecutorHarness) -> None:
     message = settlement(await harness.run(harness.attempt(raising(ValueError("é\0\ud800" * 10_000)))))
     assert len(message.error.message.encode()) <= 4 << 10
     assert len(message.error.stack.encode()) <= 32 << 10
     assert "\0" not in message.error.message
 
 
-async def test_exception_with_broken_str_is_reported(harness: RunnerHarness) -> None:
+async def test_exception_with_broken_str_is_reported(harness: ExecutorHarness) -> None:
     class Mute(Exception):
         def __str__(self) -> str:
             raise RuntimeError
@@ -336,19 +336,19 @@ async def test_exception_with_broken_str_is_reported(harness: RunnerHarness) -> 
     assert message.error.type.endswith("Mute")
 
 
-async def test_the_last_attempt_is_final_and_earlier_ones_are_not(harness: RunnerHarness) -> None:
+async def test_the_last_attempt_is_final_and_earlier_ones_are_not(harness: ExecutorHarness) -> None:
     assert not (await harness.run(harness.attempt(raising(ValueError()), attempt=1, max_attempts=2))).is_final
     assert (await harness.run(harness.attempt(raising(ValueError()), attempt=2, max_attempts=2))).is_final
 
 
-def test_sync_handler_returning_a_coroutine_completes_with_its_result(harness: RunnerHarness) -> None:
+def test_sync_handler_returning_a_coroutine_completes_with_its_result(harness: ExecutorHarness) -> None:
     async def inner() -> int:
         return 7
 
     assert settlement(harness.run_sync(harness.attempt(lambda job, args: inner()))).result == b"7"
 
 
-async def test_async_handler_returning_a_coroutine_suggests_await(harness: RunnerHarness) -> None:
+async def test_async_handler_returning_a_coroutine_suggests_await(harness: ExecutorHarness) -> None:
     async def inner() -> None: ...
 
     async def forgetful(job: Job, args: None) -> object:

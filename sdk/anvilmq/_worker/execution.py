@@ -41,7 +41,7 @@ class Observer(Protocol):
         """
 
 
-class Runner:
+class AttemptExecutor:
     """Calls handlers and passes each outcome to `settle` and the observers."""
 
     def __init__(

@@ -1,6 +1,6 @@
 """A durable queue of the work that committed commands have left for later transactions.
 
-Steps are stored, so their tags and field names are part of the data format.
+Tasks are stored, so their tags and field names are part of the data format.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from anvilmq_broker.store.db.protocol import Database
 
 
 class InsertFlows(msgspec.Struct, frozen=True, tag="insert_flows"):
-    """Create the flows in the step's payload, which have already been validated.
+    """Create the flows in the task's payload, which have already been validated.
 
     Attributes:
-        jobs: The number of jobs per queue. They count towards size limits while the step is pending.
+        jobs: The number of jobs per queue. They count towards size limits while the task is pending.
         reserved: The names of the idempotency keys and groups that the jobs use.
-        held_groups: Groups in which a job of this step sorts before a job of an earlier step, as (queue, group ID).
+        held_groups: Groups in which a job of this task sorts before a job of an earlier task, as (queue, group ID).
     """
 
     jobs: dict[str, int]
@@ -34,7 +34,7 @@ class InsertFlows(msgspec.Struct, frozen=True, tag="insert_flows"):
 
 
 class RecomputeGroups(msgspec.Struct, frozen=True, tag="recompute_groups"):
-    """Recompute a page of a queue's groups, and add a step for the next page."""
+    """Recompute a page of a queue's groups, and add a task for the next page."""
 
     queue: str
     first_group: str = ""
@@ -46,8 +46,8 @@ class AdvanceGraphs(msgspec.Struct, frozen=True, tag="advance_graphs"):
     nodes: list[int]
 
 
-Step = InsertFlows | RecomputeGroups | AdvanceGraphs
-_decode: Final = msgspec.msgpack.Decoder(Step).decode
+Task = InsertFlows | RecomputeGroups | AdvanceGraphs
+_decode: Final = msgspec.msgpack.Decoder(Task).decode
 
 
 def reserved_names(jobs: Iterable[NewJob]) -> frozenset[str]:
@@ -68,61 +68,61 @@ def _key_name(queue: str, name: str, key: str) -> str:
 
 
 @dataclass(frozen=True)
-class PendingSteps:
+class DeferredWork:
     """An immutable copy of the `pending_steps` table, without the payloads. It contains at most one bulk add.
 
     Attributes:
-        by_id: The steps, in execution order.
+        by_id: The tasks, in execution order.
         bulk_results: The result of each flow so far. They are not stored, because a restart disconnects the caller.
     """
 
-    by_id: dict[int, Step] = field(default_factory=dict)
+    by_id: dict[int, Task] = field(default_factory=dict)
     bulk_results: tuple[JobRef | Rejection, ...] = ()
 
     @cached_property
     def inserts(self) -> list[InsertFlows]:
-        """The remaining steps of the bulk add."""
-        return [step for step in self.by_id.values() if isinstance(step, InsertFlows)]
+        """The remaining tasks of the bulk add."""
+        return [task for task in self.by_id.values() if isinstance(task, InsertFlows)]
 
     @cached_property
     def jobs(self) -> Counter[str]:
         """The number of jobs that have yet to be inserted, by queue."""
         total = Counter[str]()
-        for step in self.inserts:
-            total.update(step.jobs)
+        for task in self.inserts:
+            total.update(task.jobs)
         return total
 
     @cached_property
     def held_groups(self) -> set[tuple[str, str]]:
         """The groups that must not start a job yet."""
-        return {group for step in self.inserts for group in step.held_groups}
+        return {group for task in self.inserts for group in task.held_groups}
 
     def conflicts_with(self, jobs: Iterable[NewJob]) -> bool:
         """Return whether any of the jobs shares a key or a group with a job that has yet to be inserted."""
         if not self.inserts or not (names := reserved_names(jobs)):
             return False
-        return any(not step.reserved.isdisjoint(names) for step in self.inserts)
+        return any(not task.reserved.isdisjoint(names) for task in self.inserts)
 
     def reserves_key(self, queue: str, name: str, key: str) -> bool:
         """Return whether a job that has yet to be inserted uses this idempotency key."""
         key_name = _key_name(queue, name, key)
-        return any(key_name in step.reserved for step in self.inserts)
+        return any(key_name in task.reserved for task in self.inserts)
 
-    def load(self, db: Database) -> PendingSteps:
+    def load(self, db: Database) -> DeferredWork:
         """Return the state that is stored in the database."""
-        return PendingSteps({step_id: _decode(step) for step_id, step in db.run("all_steps")})
+        return DeferredWork({task_id: _decode(task) for task_id, task in db.run("all_tasks")})
 
-    def add(self, db: Database, step: Step, payload: bytes = b"") -> PendingSteps:
-        """Store a step behind the others, and return the new state."""
-        step_id = max(self.by_id, default=0) + 1
-        db.run("insert_step", step_id, msgspec.msgpack.encode(step, order="deterministic"), payload)
-        return replace(self, by_id={**self.by_id, step_id: step})
+    def add(self, db: Database, task: Task, payload: bytes = b"") -> DeferredWork:
+        """Store a task behind the others, and return the new state."""
+        task_id = max(self.by_id, default=0) + 1
+        db.run("insert_task", task_id, msgspec.msgpack.encode(task, order="deterministic"), payload)
+        return replace(self, by_id={**self.by_id, task_id: task})
 
-    def take(self, db: Database, step_id: int) -> tuple[PendingSteps, bytes]:
-        """Delete a step, and return the new state and the step's payload."""
-        payload = db.scalar("take_step", step_id)
-        return replace(self, by_id={other: step for other, step in self.by_id.items() if other != step_id}), payload
+    def take(self, db: Database, task_id: int) -> tuple[DeferredWork, bytes]:
+        """Delete a task, and return the new state and the task's payload."""
+        payload = db.scalar("take_task", task_id)
+        return replace(self, by_id={other: task for other, task in self.by_id.items() if other != task_id}), payload
 
-    def with_results(self, results: Iterable[JobRef | Rejection]) -> PendingSteps:
+    def with_results(self, results: Iterable[JobRef | Rejection]) -> DeferredWork:
         """Return a copy with different `bulk_results`."""
         return replace(self, bulk_results=tuple(results))

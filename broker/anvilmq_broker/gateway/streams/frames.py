@@ -23,7 +23,7 @@ _ERROR_BYTES: Final = 512
 _MAX_INTERRUPTS: Final = 1_000
 
 
-class Outbox:
+class FrameBuffer:
     """The unsent messages of one session. Messages that are ready at the same time share a frame."""
 
     def __init__(self, max_bytes: int) -> None:
@@ -115,7 +115,7 @@ class Outbox:
         return leases
 
     def next_frame(self) -> tuple[bytes, list[Delivery]]:
-        """Return the next encoded frame and the deliveries in it. The outbox must not be empty."""
+        """Return the next encoded frame and the deliveries in it. The buffer must not be empty."""
         frame = pb.WorkResponse()
         if self._opened is not None:
             frame.opened.CopyFrom(self._opened)

@@ -65,7 +65,7 @@ class _Report(msgspec.Struct, eq=False):
         return self.lines_bytes + len(self.progress_json or "") * 4 + _ENTRY_BYTES
 
 
-class Outbox:
+class FrameBuffer:
     """Messages that are waiting to be sent. The session sets `frame_bytes` to the broker's frame size limit."""
 
     def __init__(self) -> None:

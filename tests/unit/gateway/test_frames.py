@@ -6,7 +6,7 @@ from anvilmq_broker.domain.messages.attempts import Interrupt
 from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.gateway.convert.deliveries import append_deliveries, count_fitting, max_encoded_size
 from anvilmq_broker.gateway.limits import KIB, MIB
-from anvilmq_broker.gateway.streams.outbox import Outbox
+from anvilmq_broker.gateway.streams.frames import FrameBuffer
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 from tests.support.clock import START_MS
@@ -14,15 +14,15 @@ from tests.support.rules import rule
 from tests.unit.gateway.samples import delivery
 
 
-def outbox(max_bytes: int = 4 * MIB) -> Outbox:
-    """Return an outbox that has already sent its `opened` message."""
-    box = Outbox(max_bytes)
+def buffer(max_bytes: int = 4 * MIB) -> FrameBuffer:
+    """Return an buffer that has already sent its `opened` message."""
+    box = FrameBuffer(max_bytes)
     box.opened(pb.WorkResponse.Opened())
     box.next_frame()
     return box
 
 
-def all_frames(box: Outbox) -> list[pb.WorkResponse]:
+def all_frames(box: FrameBuffer) -> list[pb.WorkResponse]:
     result = []
     while box:
         result.append(pb.WorkResponse.FromString(box.next_frame()[0]))
@@ -30,7 +30,7 @@ def all_frames(box: Outbox) -> list[pb.WorkResponse]:
 
 
 def test_nothing_is_sent_before_opened() -> None:
-    box = Outbox(4 * MIB)
+    box = FrameBuffer(4 * MIB)
     box.pong(1)
     box.deliveries([delivery()])
     assert not box
@@ -41,7 +41,7 @@ def test_nothing_is_sent_before_opened() -> None:
 
 
 def test_pending_messages_share_one_frame() -> None:
-    box = outbox()
+    box = buffer()
     box.settled(pb.SettleJobsResponse(seq=1))
     box.settled(pb.SettleJobsResponse(seq=2))
     box.deliveries([delivery(1), delivery(2)])
@@ -57,7 +57,7 @@ def test_pending_messages_share_one_frame() -> None:
 
 
 def test_empty_pong_and_drained_messages_are_sent() -> None:
-    box = outbox()
+    box = buffer()
     box.pong(0)
     box.drained([])
     (frame,) = all_frames(box)
@@ -66,7 +66,7 @@ def test_empty_pong_and_drained_messages_are_sent() -> None:
 
 
 def test_each_renew_response_gets_its_own_frame() -> None:
-    box = outbox()
+    box = buffer()
     box.renewed(pb.RenewLeasesResponse(seq=1))
     box.renewed(pb.RenewLeasesResponse(seq=2))
     assert [frame.renewed.seq for frame in all_frames(box)] == [1, 2]
@@ -74,13 +74,13 @@ def test_each_renew_response_gets_its_own_frame() -> None:
 
 @rule("1.4")
 def test_a_frame_has_at_most_256_deliveries() -> None:
-    box = outbox()
+    box = buffer()
     box.deliveries([delivery(number) for number in range(600)])
     assert [len(frame.deliveries) for frame in all_frames(box)] == [256, 256, 88]
 
 
 def test_frames_respect_size_limit() -> None:
-    box = outbox(2 * MIB)
+    box = buffer(2 * MIB)
     box.deliveries([delivery(number, data=b"x" * (MIB // 3)) for number in range(20)])
     result = all_frames(box)
     assert sum(len(frame.deliveries) for frame in result) == 20
@@ -101,19 +101,19 @@ def test_size_estimate_is_an_upper_bound() -> None:
         node=Node(JobRef(1, START_MS), "€" * 42, [], 2, 1_000, 1_000),
     )
     for one in (heavy, delivery(), delivery(queue="q" * 128, name="n" * 128, content_type="t" * 128, key="k" * 255)):
-        box = outbox()
+        box = buffer()
         box.deliveries([one])
         assert len(box.next_frame()[0]) <= max_encoded_size(one)
 
 
 def test_oversized_delivery_gets_its_own_frame() -> None:
-    box = outbox(KIB)
+    box = buffer(KIB)
     box.deliveries([delivery(1, data=b"x" * MIB), delivery(2)])
     assert [len(frame.deliveries) for frame in all_frames(box)] == [1, 1]
 
 
 def test_interrupts_and_drained_do_not_overtake_deliveries() -> None:
-    box = outbox()
+    box = buffer()
     box.deliveries([delivery(number) for number in range(300)])
     box.interrupts([Interrupt(299, START_MS, "token-299", 1)])
     box.drained([1])
@@ -123,7 +123,7 @@ def test_interrupts_and_drained_do_not_overtake_deliveries() -> None:
 
 
 def test_large_settle_responses_are_split_across_frames() -> None:
-    box = outbox(MIB)
+    box = buffer(MIB)
     for seq in range(8):
         errors = [types_pb2.ItemError(index=i, message="x" * 200) for i in range(1_000)]
         box.settled(pb.SettleJobsResponse(seq=seq, states=[0] * 1_000, errors=errors))
@@ -135,14 +135,14 @@ def test_large_settle_responses_are_split_across_frames() -> None:
 
 
 def test_undelivered_removes_buffered_deliveries() -> None:
-    box = outbox()
+    box = buffer()
     box.deliveries([delivery(1), delivery(2)])
     assert [lease.token for lease in box.undelivered()] == ["token-1", "token-2"]
     assert not box
 
 
 def test_drain_request_is_not_replaced_by_reconnect_request() -> None:
-    box = outbox()
+    box = buffer()
     box.go_away(pb.WorkResponse.GoAway(drain=True, reason="leave"))
     box.go_away(pb.WorkResponse.GoAway(reason="again"))
     (frame,) = all_frames(box)
@@ -173,7 +173,7 @@ def test_frame_preserves_all_delivery_fields() -> None:
     ]
     plain = pb.WorkResponse()
     append_deliveries(plain.deliveries, many)
-    box = outbox(64 * MIB)
+    box = buffer(64 * MIB)
     box.deliveries(many)
     (frame,) = all_frames(box)
     assert frame == plain

@@ -1,13 +1,13 @@
--- name: insert_step
+-- name: insert_task
 -- Record work for a later transaction.
 -- params: id int, step blob, payload blob
 INSERT INTO pending_steps (id, step, payload) VALUES (:id, :step, :payload);
 
--- name: take_step
--- Delete a pending step and return its payload.
+-- name: take_task
+-- Delete a deferred task and return its payload.
 -- params: id int
 DELETE FROM pending_steps WHERE id = :id RETURNING payload;
 
--- name: all_steps
--- Load the pending steps at startup.
+-- name: all_tasks
+-- Load the deferred tasks at startup.
 SELECT id, step FROM pending_steps WHERE id > 0 ORDER BY id;

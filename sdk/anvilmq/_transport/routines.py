@@ -12,11 +12,11 @@ from anvilmq._transport.iothread import Reply
 
 T = TypeVar("T")
 
-Steps = Generator[Reply[Any], Any, T]
+Routine = Generator[Reply[Any], Any, T]
 
 
-async def drive(sending: Steps[T]) -> T:
-    """Run the steps on an event loop."""
+async def drive(sending: Routine[T]) -> T:
+    """Run the routine on an event loop."""
     try:
         reply = next(sending)
         while True:
@@ -30,8 +30,8 @@ async def drive(sending: Steps[T]) -> T:
         return cast("T", end.value)
 
 
-def drive_sync(sending: Steps[T]) -> T:
-    """Run the steps, blocking the calling thread."""
+def drive_sync(sending: Routine[T]) -> T:
+    """Run the routine, blocking the calling thread."""
     try:
         reply = next(sending)
         while True:

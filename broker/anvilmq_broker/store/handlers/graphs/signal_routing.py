@@ -1,4 +1,4 @@
-"""Routes the signals that are sent to a graph to its signal steps (rule 9.7)."""
+"""Routes each signal to its job or, in a graph, to the step that waits for it (rule 9.7)."""
 
 from __future__ import annotations
 

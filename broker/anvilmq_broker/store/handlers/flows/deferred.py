@@ -1,0 +1,25 @@
+"""Executes the tasks that earlier commands left pending."""
+
+from __future__ import annotations
+
+from anvilmq_broker.domain.messages.common import Done
+from anvilmq_broker.domain.messages.long_calls import RunDeferred
+from anvilmq_broker.store.deferred_work import AdvanceGraphs, InsertFlows
+from anvilmq_broker.store.handlers.flows import flows
+from anvilmq_broker.store.handlers.graphs import progress
+from anvilmq_broker.store.handlers.groups import gate
+from anvilmq_broker.store.protocol import Applied
+from anvilmq_broker.store.transaction import Transaction
+
+
+def run_next(tx: Transaction, _command: RunDeferred) -> Applied:
+    """Execute the oldest task, if there is one."""
+    if tx.staged.deferred.by_id:
+        task_id, task = next(iter(tx.staged.deferred.by_id.items()))
+        tx.staged.deferred, payload = tx.staged.deferred.take(tx.db, task_id)
+        if isinstance(task, InsertFlows):
+            return flows.insert_accepted(tx, task, payload)
+        if isinstance(task, AdvanceGraphs):
+            return progress.resume(tx, task)
+        gate.recompute_page(tx, task)
+    return Applied(Done(), [])
