@@ -19,7 +19,7 @@ import functools
 import random
 import threading
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, NoReturn, Self, cast
 
@@ -27,6 +27,7 @@ from anvilmq import durations
 from anvilmq._jobs.attempts import Attempt, AttemptResult
 from anvilmq._jobs.stubs import Reports
 from anvilmq._producer.client import Client
+from anvilmq._testing.claims import ClaimGate
 from anvilmq._testing.clock import EngineClock
 from anvilmq._testing.handler_waits import HandlerWaits
 from anvilmq._testing.loops import BlockingEnvIo, EnvIo, background_loop, has_running_loop
@@ -42,14 +43,14 @@ from anvilmq.durations import Duration
 from anvilmq.handles import State
 from anvilmq.jobs import JobDef
 from anvilmq.tooling import proto_values
-from anvilmq.worker import Worker
+from anvilmq.worker import Pool, Worker
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from anvilmq_proto.v1 import types_pb2 as types
 
 __all__ = ["Env", "Reports", "SyncEnv", "env", "env_sync", "fixture", "reports"]
 
 START_MS: Final = 1_800_000_000_000
-"""Every environment starts at 2027-01-15 08:00 UTC."""
+"""2027-01-15 08:00 UTC, for tests that need a fixed `start`."""
 REAL_WAIT_S: Final = 1.0
 """Real time to wait before reporting a deadlock."""
 MAX_ITERATIONS: Final = 200_000
@@ -58,7 +59,7 @@ _IDLE_ITERATIONS: Final = 3
 _POLL_S: Final = 0.05
 
 
-def env(app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0) -> Env:
+def env(app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0, start: datetime | None = None) -> Env:
     """Create a test environment with an in-memory broker and a worker.
 
     Args:
@@ -66,23 +67,29 @@ def env(app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0) -
         concurrency: The number of jobs that the worker runs at once, across all of the app's queues.
         work: Whether to start a worker. If false, jobs stay queued.
         seed: The random seed, which makes jitter reproducible.
+        start: The time at which the clock starts, with a time zone. Defaults to the current time, which freezegun or
+            time-machine may have set.
 
     Returns:
         An async context manager. The app's previous connection is restored on exit.
     """
-    return Env(app, concurrency=concurrency, work=work, seed=seed)
+    return Env(app, concurrency=concurrency, work=work, seed=seed, start=start)
 
 
-def env_sync(app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0) -> SyncEnv:
+def env_sync(
+    app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0, start: datetime | None = None
+) -> SyncEnv:
     """Create a test environment for a test that is not async. It takes the same arguments as `env`.
 
     Returns:
         A context manager. The app's previous connection is restored on exit.
     """
-    return SyncEnv(Env(app, concurrency=concurrency, work=work, seed=seed))
+    return SyncEnv(Env(app, concurrency=concurrency, work=work, seed=seed, start=start))
 
 
-def fixture(app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0) -> object:
+def fixture(
+    app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0, start: datetime | None = None
+) -> object:
     """Create a pytest fixture that gives each test a new `SyncEnv`. It takes the same arguments as `env`.
 
     Assign the result to a variable in `conftest.py`, such as `anvil = testing.fixture(app)`. The variable's name is the
@@ -91,7 +98,7 @@ def fixture(app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 
     import pytest
 
     def environment() -> Iterator[SyncEnv]:
-        with env_sync(app, concurrency=concurrency, work=work, seed=seed) as started:
+        with env_sync(app, concurrency=concurrency, work=work, seed=seed, start=start) as started:
             yield started
 
     return pytest.fixture(environment)
@@ -112,6 +119,10 @@ def reports(job: Job) -> Reports:
     return recorded
 
 
+def _current_time() -> datetime:
+    return datetime.now(UTC)
+
+
 class Env:
     """A broker and worker that run on the test's event loop. Create one with `env`.
 
@@ -119,7 +130,10 @@ class Env:
     after one idle second instead of hanging.
     """
 
-    def __init__(self, app: Anvil, *, concurrency: int, work: bool, seed: int) -> None:
+    def __init__(self, app: Anvil, *, concurrency: int, work: bool, seed: int, start: datetime | None = None) -> None:
+        if start is not None and (not isinstance(start, datetime) or start.utcoffset() is None):
+            raise ValueError(f"start must be a datetime with a time zone, such as datetime.now(UTC), got {start!r}")
+        self._start = start
         self.app = app
         self._concurrency = concurrency
         self._work = work and len(app.registry) > 0
@@ -128,6 +142,7 @@ class Env:
         self._crashes: set[asyncio.Task[None]] = set()
         self._ended = asyncio.Event()
         self._worker: Worker | None = None
+        self._gate = ClaimGate(())
         self._create_io: Callable[[Clock], EnvIo] = EnvIo
 
     def __enter__(self) -> NoReturn:
@@ -139,14 +154,14 @@ class Env:
         from anvilmq_broker.app import inproc
 
         self._loop = asyncio.get_running_loop()
-        self._clock = ManualClock(start_ms=START_MS)
+        self._clock = ManualClock(start_ms=round((self._start or _current_time()).timestamp() * 1_000))
         self._engine_clock = EngineClock(self._clock)
         self._broker, self._engine = inproc.in_memory(
             self._engine_clock, self._clock, draw=random.Random(self._seed).randbytes
         )
         await self._broker.start()
         self._io = self._create_io(self._clock)
-        self._loopback = _DeadlockDetector(self._broker, self._io, self._progress_marker)
+        self._loopback = _DeadlockDetector(self._broker, self._running_jobs, self._progress_marker)
         # Zero jitter makes the SDK reconnect immediately, without the test having to advance the clock.
         self._client = Client(Settings(address="testing:1"), self._io, lambda: self._loopback, rng=lambda: 0.0)
         # `lose_answer("AddJobBulk")` must apply to every bulk add.
@@ -156,11 +171,14 @@ class Env:
         self._previous_client = self.app.use_client(self._client)
         if self._work:
             await self._start_worker()
+        self._admitting = asyncio.create_task(self._gate.admit_async_jobs(self._is_waiting, self._run_ready_callbacks))
         await self._run_ready_callbacks()
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
         self._runs.clear()
+        self._admitting.cancel()
+        await asyncio.wait([self._admitting])
         await asyncio.gather(*self._crashes)
         try:
             await self._drive(self._shut_down())
@@ -183,7 +201,7 @@ class Env:
         """
         end_ms = self._now_ms() + durations.parse_ms(duration)
         waits = HandlerWaits()
-        with self._io.waiting_for_jobs():
+        async with self._running_jobs():
             await self._wait_idle(waits)
             while (left_ms := end_ms - self._now_ms()) > 0:
                 await self._engine.advance(self._engine_clock.limit_step(left_ms))
@@ -199,7 +217,7 @@ class Env:
             RuntimeError: Jobs never stop running, for example because a handler keeps adding its own job.
         """
         self._runs.clear()
-        with self._io.waiting_for_jobs():
+        async with self._running_jobs():
             await self._wait_idle(HandlerWaits())
 
     def crash_worker(self, *, on: JobDef[Any, Any], at: Literal["start", "end"] = "start") -> None:
@@ -275,8 +293,33 @@ class Env:
 
     async def _start_worker(self) -> None:
         # `_unfinished` assumes that every leased job has a slot, so disable prefetching.
-        self._worker = _InProcessWorker(self._io, self.app, concurrency=self._concurrency, prefetch=0, observers=[self])
+        self._worker = _InProcessWorker(
+            self._io,
+            self._gate,
+            self.app,
+            queues=[job.queue for job in self.app.registry],
+            concurrency=self._concurrency,
+            pools=[Pool(self._gate.queues, self._concurrency)] if self._gate.queues else (),
+            prefetch=0,
+            observers=[self],
+        )
         await self._worker.start()
+
+    @contextlib.asynccontextmanager
+    async def _running_jobs(self) -> AsyncIterator[None]:
+        """Let the worker claim and run the jobs of sync handlers."""
+        try:
+            with self._io.waiting_for_jobs(), self._gate.opened():
+                yield
+        finally:
+            if self._gate.queues:
+                await self._run_ready_callbacks()  # The broker must see the closed gate before the test's next add.
+
+    async def _is_waiting(self, job: JobDef[Any, Any]) -> bool:
+        filter_ = wire.JobFilter(queue=job.queue, name=job.name, states=[types.JOB_STATE_WAITING])
+        return bool(
+            (await Admin(Loopback(self._broker)).list_jobs(wire.ListJobsRequest(filter=filter_, page_size=1))).jobs
+        )
 
     async def _wait_idle(self, waits: HandlerWaits) -> None:
         await self._run_ready_callbacks()
@@ -356,7 +399,6 @@ class Env:
         """Run a coroutine, advancing the clock until it finishes."""
         task = asyncio.ensure_future(work)
         while not task.done():
-            await asyncio.wait([task], timeout=0)
             await self._run_ready_callbacks()
             if not task.done():
                 await self._engine.advance(1_000)
@@ -366,9 +408,9 @@ class Env:
 class SyncEnv:
     """A blocking version of `Env`, whose broker runs in a background thread. Create one with `env_sync`.
 
-    Sync handlers run on the test's own thread, and only during `run_until_idle`, `advance` or a wait for a result. They
-    therefore see the test's database transaction. If another thread waits for a result, they run in worker threads.
-    Async handlers run in the background thread as soon as they are due.
+    The jobs of sync handlers stay in the queue until `run_until_idle`, `advance` or a wait for a result. They then run
+    on the test's own thread, so they see the test's database transaction. If another thread waits for a result, they
+    run in worker threads. Async handlers run in the background thread as soon as they are due.
     """
 
     def __init__(self, environment: Env) -> None:
@@ -379,6 +421,7 @@ class SyncEnv:
         if has_running_loop():
             raise RuntimeError("env_sync() blocks the running event loop. Use `async with testing.env(app)` instead.")
         self._env._create_io = functools.partial(BlockingEnvIo, threading.get_ident())  # noqa: SLF001
+        self._env._gate = ClaimGate(list(self.app.registry) if self._env._work else ())  # noqa: SLF001
         with contextlib.ExitStack() as stack:
             loop = stack.enter_context(background_loop())
             asyncio.run_coroutine_threadsafe(self._env.__aenter__(), loop).result()
@@ -421,13 +464,15 @@ class SyncEnv:
 class _InProcessWorker(Worker):
     """Ignores process isolation, because a child process could not reach the test's broker or see its mocks."""
 
-    def __init__(self, io: EnvIo, app: Anvil, **options: Any) -> None:
+    def __init__(self, io: EnvIo, gate: ClaimGate, app: Anvil, **options: Any) -> None:
         super().__init__(app, **options)
         self._io = io
+        self._gate = gate
 
     def _create_runtime(self) -> WorkerRuntime:
         runtime = super()._create_runtime()
         self._io.attach(runtime.handlers)
+        self._gate.attach(runtime)
         return runtime
 
     def _start_relays(self) -> None:
@@ -440,9 +485,14 @@ class _InProcessWorker(Worker):
 class _DeadlockDetector(Loopback):
     """A transport that raises if a test waits for a job that cannot finish until the clock advances."""
 
-    def __init__(self, broker: InprocBroker, io: EnvIo, progress_marker: Callable[[], object]) -> None:
+    def __init__(
+        self,
+        broker: InprocBroker,
+        running_jobs: Callable[[], contextlib.AbstractAsyncContextManager[None]],
+        progress_marker: Callable[[], object],
+    ) -> None:
         super().__init__(broker)
-        self._io = io
+        self._running_jobs = running_jobs
         self._progress_marker = progress_marker
 
     async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
@@ -450,7 +500,7 @@ class _DeadlockDetector(Loopback):
             return await super().unary(method, request, timeout_s=timeout_s)
         call = asyncio.ensure_future(super().unary(method, request, timeout_s=timeout_s))
         try:
-            with self._io.waiting_for_jobs():
+            async with self._running_jobs():
                 while not call.done():
                     before = self._progress_marker()
                     await asyncio.wait([call], timeout=REAL_WAIT_S)

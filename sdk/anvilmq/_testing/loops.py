@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar, cast
 
 from anvilmq._jobs.attempts import Attempt
 from anvilmq._producer.running_job import RUNNING_JOB
-from anvilmq._transport.clock import Clock
+from anvilmq._transport.clock import Clock, SystemClock
 from anvilmq._transport.iothread import InlineIo, Reply
 from anvilmq._transport.waiters import Waiter
 from anvilmq._worker.handlers import Handlers, Threads
@@ -155,11 +155,18 @@ def has_running_loop() -> bool:
     return True
 
 
+class _RealTimeLoop(asyncio.SelectorEventLoop):
+    """A loop whose timers keep running while freezegun replaces `time.monotonic`."""
+
+    def time(self) -> float:
+        return SystemClock.monotonic()
+
+
 @contextlib.contextmanager
 def background_loop() -> Iterator[asyncio.AbstractEventLoop]:
     """Run a standard event loop in a new thread. The test environment can tell exactly when such a loop is idle."""
     started: futures.Future[asyncio.Event] = futures.Future()
-    runner = asyncio.Runner(loop_factory=asyncio.SelectorEventLoop)
+    runner = asyncio.Runner(loop_factory=_RealTimeLoop)
     loop = runner.get_loop()
 
     async def wait() -> None:

@@ -42,6 +42,8 @@ class Slots:
         self.slots = slots
         self.open_credit = 0
         """Number of jobs requested from the broker but not yet delivered. Only the I/O thread uses this."""
+        self.is_paused = False
+        """Whether the pool requests no further jobs."""
         self._prefetch_limit = prefetch
         self._lock = threading.Lock()
         self._running: set[Attempt] = set()
@@ -117,6 +119,8 @@ class Slots:
 
     def missing_credit(self, round_trip_s: float) -> int:
         """Return how many more jobs to request from the broker."""
+        if self.is_paused:
+            return 0
         taken = len(self._running) + len(self._waiting) + self.open_credit
         missing = self.slots + self._prefetch(round_trip_s) - taken
         return max(0, min(missing, MAX_OPEN_CREDIT - self.open_credit))

@@ -46,6 +46,7 @@ class WorkerRuntime:
         outbox_failures: Callable[[], int],
     ) -> None:
         self._io = client.io
+        self.pools = pools
         self._grace_s = grace_s
         self._started = self._drain_requested = False
         self.dispatcher = Dispatcher(

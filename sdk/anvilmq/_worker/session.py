@@ -189,6 +189,12 @@ class Session:
             self._buffer.drain()
             self.wake()
 
+    def reopen(self) -> None:
+        """Replace the stream, which withdraws its unused credit. The leases are kept."""
+        if self._stream is not None:
+            self._stream.go_away_received = True
+            self._abort_stream("the worker withdrew its credit")
+
     async def wait_drained(self) -> None:
         """Wait until no more jobs can be delivered. Return immediately if disconnected."""
         if self._stream is not None and self._stream.opened:

@@ -1,9 +1,18 @@
 """Shared fixtures for the SDK tests."""
 
+from datetime import UTC, datetime
+
 import pytest
 
+from anvilmq import testing
 from tests.support.faulty_transport import FaultyTransport
 from tests.unit.sdk.harness import Harness
+
+
+@pytest.fixture(autouse=True)
+def fixed_start(monkeypatch):
+    """Give every test environment the same `start`, so that schedules do not depend on the time of day."""
+    monkeypatch.setattr(testing, "_current_time", lambda: datetime.fromtimestamp(testing.START_MS / 1_000, UTC))
 
 
 @pytest.fixture

@@ -48,6 +48,27 @@ def test_sync_handlers_run_on_the_tests_thread_when_it_waits(anvil):
     assert handle.info_sync().result == welcome.add_sync("ada").result_sync() == expected
 
 
+def test_sync_jobs_wait_until_the_test_runs_them_and_then_run_by_priority():
+    shop, ran = Anvil("unused.invalid:1"), []
+
+    @shop.job(queue="mail")
+    def send(job: Job, priority: int) -> None:
+        ran.append(priority)
+
+    with testing.env_sync(shop, concurrency=1) as env:
+        for resume in (env.run_until_idle, lambda: env.advance("1s"), None) * 2:
+            handles = [send.add_sync(priority, priority=priority) for priority in (9, 5, 1)]
+            assert [handle.state_sync() for handle in handles] == ["waiting"] * 3
+            (resume or handles[0].result_sync)()
+    assert ran == [1, 5, 9] * 6
+
+
+def test_async_job_that_shares_a_queue_with_sync_handlers_runs_in_the_background(anvil):
+    handle = query.add_sync(0)
+    while handle.state_sync() != "completed":
+        time.sleep(0.01)
+
+
 def test_advance_runs_retries_and_async_handlers(anvil):
     began, retried, awaited = anvil.now, welcome.add_sync("flaky"), query.add_sync(0.05)
     anvil.advance("59s")

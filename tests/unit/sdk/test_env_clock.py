@@ -1,0 +1,62 @@
+"""The time at which the test environment's clock starts."""
+
+from datetime import UTC, datetime, timedelta
+
+import freezegun
+import pytest
+import time_machine
+
+from anvilmq import Anvil, Job, testing
+
+FROZEN = datetime(2031, 5, 6, 7, 8, 9, tzinfo=UTC)
+
+app = Anvil("unused.invalid:1")
+
+
+@pytest.fixture
+def fixed_start():
+    """Use the real default, as applications do."""
+
+
+@app.job(queue="mail")
+def remind(job: Job, args: None) -> None: ...
+
+
+def test_job_scheduled_from_the_real_clock_waits_for_its_time():
+    before = datetime.now(UTC) - timedelta(milliseconds=1)
+    with testing.env_sync(app) as env:
+        assert before <= env.now <= datetime.now(UTC) + timedelta(milliseconds=1)
+        handle = remind.add_sync(None, run_at=datetime.now(UTC) + timedelta(hours=1))
+        env.advance("50m")
+        assert handle.state_sync() == "delayed"
+        env.advance("20m")
+        assert handle.state_sync() == "completed"
+
+
+@pytest.mark.parametrize("freeze", [freezegun.freeze_time, lambda at: time_machine.travel(at, tick=False)])
+def test_clock_starts_at_a_frozen_time(freeze):
+    with freeze(FROZEN), testing.env_sync(app) as env:
+        assert env.now == FROZEN
+        handle = remind.add_sync(None, run_at=datetime.now(UTC) + timedelta(minutes=1))
+        env.advance("59s")
+        assert handle.state_sync() == "delayed"
+        env.advance("1s")
+        assert handle.state_sync() == "completed"
+
+
+async def test_async_environment_starts_at_a_frozen_time():
+    with freezegun.freeze_time(FROZEN, real_asyncio=True):
+        async with testing.env(app) as env:
+            assert env.now == FROZEN
+            await (await remind.add(None)).result()
+
+
+async def test_start_sets_the_time_of_the_broker():
+    async with testing.env(app, start=FROZEN):
+        assert (await (await remind.add(None)).info()).created_at == FROZEN
+
+
+@pytest.mark.parametrize("start", [FROZEN.replace(tzinfo=None), "2031-05-06"])
+def test_start_needs_a_datetime_with_a_time_zone(start):
+    with pytest.raises(ValueError, match="start must be a datetime with a time zone"):
+        testing.env(app, start=start)
