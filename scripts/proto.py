@@ -2,9 +2,14 @@
 
 With --check, list the outdated files and exit with status 1 if there are any. The generator is pinned in
 requirements.lock and is deterministic, so files are compared byte for byte.
+
+protoc adds a check that rejects every runtime older than itself. This script removes it, because applications must be
+free to choose their protobuf version. The remaining code uses only calls that protobuf 4.25 has, and
+`make e2e-lowest` runs it on that version.
 """
 
 import argparse
+import re
 import sys
 import tempfile
 from importlib import resources
@@ -15,6 +20,9 @@ from grpc_tools import protoc
 ROOT = Path(__file__).resolve().parent.parent
 SOURCE = ROOT / "proto"
 PACKAGE = Path("anvilmq_proto", "v1")
+VERSION_CHECK = re.compile(
+    r"^from google\.protobuf import runtime_version .*\n|^_runtime_version\.\w+\(\n(?: .*\n)+\)\n", re.MULTILINE
+)
 
 
 def generate(target: Path) -> None:
@@ -26,6 +34,8 @@ def generate(target: Path) -> None:
     )
     if status != 0:
         raise SystemExit(status)
+    for module in (target / PACKAGE).glob("*_pb2.py"):
+        module.write_text(VERSION_CHECK.sub("", module.read_text()))
 
 
 def generated(root: Path) -> dict[str, bytes]:

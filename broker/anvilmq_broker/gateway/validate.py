@@ -17,6 +17,7 @@ from google.protobuf.message import Message
 from anvilmq_broker.domain import ids, nesting
 from anvilmq_broker.domain.queues.names import QUEUE_NAME, QUEUE_NAME_RULE
 from anvilmq_broker.gateway import limits
+from anvilmq_broker.gateway.descriptors import is_repeated
 from anvilmq_broker.gateway.errors import (
     Rejected,
     batch_too_large,
@@ -198,7 +199,7 @@ def message(request: Message, path: str = "") -> None:
     """Reject NUL characters and integers of 2^53 or more anywhere in a request. This is too slow for hot paths."""
     for field, value in request.ListFields():
         field_path = f"{path}{field.name}"
-        if field.is_repeated:
+        if is_repeated(field):
             _repeated(field, value, field_path)
         elif field.type == FieldDescriptor.TYPE_MESSAGE:
             message(value, f"{field_path}.")

@@ -48,6 +48,11 @@ if TYPE_CHECKING:
 
 _HELP: Final = "Manage jobs, queues, workers, flows and schedules in AnvilMQ, a job broker for Kubernetes."
 
+# The base class of usage errors has a different name in each range of Typer versions.
+_UsageError: Final[type[Exception]] = [base for base in typer.BadParameter.__mro__ if hasattr(base, "format_message")][
+    -1
+]
+
 
 def main() -> NoReturn:
     """Run the `anvilmq` console script."""
@@ -60,7 +65,7 @@ def run(arguments: Sequence[str], environment: Environment, command: Any = None,
     try:
         code = command.main(list(arguments) or ["--help"], prog_name=program, standalone_mode=False, obj=environment)
         environment.terminal.flush()
-    except typer.TyperException as error:
+    except _UsageError as error:
         environment.terminal.error(_describe_usage_error(error))
         return exits.USAGE
     except (KeyboardInterrupt, typer.Abort):
@@ -269,7 +274,7 @@ _Version = Annotated[
 ]
 
 
-def _describe_usage_error(error: typer.TyperException) -> str:
+def _describe_usage_error(error: Any) -> str:
     message = error.format_message()
     context = getattr(error, "ctx", None)
     path = context.command_path if context is not None else "anvilmq"

@@ -15,6 +15,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from anvilmq_broker.gateway.convert.common import JSON
+from anvilmq_broker.gateway.descriptors import is_repeated
 from anvilmq_proto.v1 import types_pb2
 
 TRACE_HEADERS: Final = frozenset({"traceparent", "tracestate", "baggage"})
@@ -58,7 +59,7 @@ def _normalizer(field: FieldDescriptor) -> tuple[int, Callable[[Any], Any] | Non
     is_message = field.type == FieldDescriptor.TYPE_MESSAGE
     if field.name in _NORMALIZERS:
         return field.number, _NORMALIZERS[field.name]
-    if not field.is_repeated:
+    if not is_repeated(field):
         # Stored digests were computed with each submessage wrapped in a tuple, so the wrapper must stay.
         return field.number, (lambda value: (canonical_content(value),)) if is_message else None
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
