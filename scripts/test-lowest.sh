@@ -10,13 +10,13 @@ export VIRTUAL_ENV=$PWD/build/lowest
 "$uv" pip compile --quiet pyproject.toml --all-extras --resolution lowest-direct --output-file "$VIRTUAL_ENV/pins.txt"
 "$uv" pip install --quiet --reinstall-package anvilmq . --requirement "$VIRTUAL_ENV/pins.txt" \
     --requirement <("$uv" pip freeze --quiet --python .venv | grep -E '^(pytest|hypothesis|kmock|cronsim|pydantic|httpx)') \
-    fastapi flask opentelemetry-sdk
+    fastapi flask opentelemetry-sdk "click<8.2"  # Old versions of Typer lose the help of arguments with a newer Click.
 
 # `make test` runs every page of the manual. These are the pages that use further dependencies.
 pages="first-job or back-up or django or outbox or secure or test-your or tracing or web-servers"
 
 "$VIRTUAL_ENV/bin/pytest" -q --numprocesses=2 --dist=worksteal -W ignore::DeprecationWarning \
-    -k "not (test_each_tutorial or test_each_guide) or $pages" "$@" \
+    -k "not (test_each_tutorial or test_each_guide or test_help_loads) or $pages" "$@" \
     tests/compatibility \
     tests/e2e/docs/test_documents.py \
     tests/e2e/processes/test_direct_adds.py \

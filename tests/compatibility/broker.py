@@ -30,9 +30,8 @@ class Client:
         message = json_format.ParseDict(request, getattr(module, f"{name}Request")())
         send = self._channel.unary_unary(f"/anvilmq.v1.{service}Service/{name}")
         response = getattr(module, f"{name}Response").FromString(send(message.SerializeToString(), timeout=30))
-        return json_format.MessageToDict(
-            response, always_print_fields_with_no_presence=True, preserving_proto_field_name=True
-        )
+        # The second argument includes zero values. Its name changed in protobuf 5.
+        return json_format.MessageToDict(response, True, preserving_proto_field_name=True)
 
     def jobs(self):
         return self.call("Job/ListJobs", view="JOB_VIEW_FULL", page_size=1000, oldest_first=True)["jobs"]
