@@ -419,7 +419,9 @@ async def test_tls_trusts_only_the_configured_ca(tmp_path: Path) -> None:
         async with connected(tls_url, ca_file=mine) as channel:
             assert await get(channel) == "1"
         async with connected(tls_url, ca_file=other) as channel:
-            with pytest.raises(errors.Unavailable, match=r"is not trusted \((self.signed|.*VERIFY_FAILED).*\)\. Set ANVILMQ_CA_FILE"):
+            with pytest.raises(
+                errors.Unavailable, match=r"is not trusted \((self.signed|.*VERIFY_FAILED).*\)\. Set ANVILMQ_CA_FILE"
+            ):
                 await get(channel)
 
 
