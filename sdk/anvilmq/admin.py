@@ -180,6 +180,12 @@ class Admin:
         """Change the payload, priority or due time of a job that is waiting to run."""
         return await self._call(job.UpdateJobResponse, request, timeout_s)
 
+    async def redrive_job(
+        self, request: job.RedriveJobRequest, *, timeout_s: float | None = None
+    ) -> job.RedriveJobResponse:
+        """Send a follow-up job back to the queue in which its cause failed."""
+        return await self._call(job.RedriveJobResponse, request, timeout_s)
+
     async def promote_job(
         self, request: job.PromoteJobRequest, *, timeout_s: float | None = None
     ) -> job.PromoteJobResponse:
@@ -197,6 +203,12 @@ class Admin:
     ) -> job.RetryJobsResponse:
         """Retry a batch of matching jobs. Continue with `next_page_token` while `more` is true."""
         return await self._call(job.RetryJobsResponse, request, timeout_s, BULK_S)
+
+    async def redrive_jobs(
+        self, request: job.RedriveJobsRequest, *, timeout_s: float | None = None
+    ) -> job.RedriveJobsResponse:
+        """Send back a batch of matching follow-up jobs. Continue with `next_page_token` while `more` is true."""
+        return await self._call(job.RedriveJobsResponse, request, timeout_s, BULK_S)
 
     async def promote_jobs(
         self, request: job.PromoteJobsRequest, *, timeout_s: float | None = None

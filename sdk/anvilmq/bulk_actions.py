@@ -1,4 +1,4 @@
-"""The methods of a queue that retry, promote, cancel or delete many jobs."""
+"""The methods of a queue that retry, redrive, promote, cancel or delete many jobs."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from anvilmq_proto.v1.job_service_pb2 import (
     CancelJobsRequest,
     DeleteJobsRequest,
     PromoteJobsRequest,
+    RedriveJobsRequest,
     RetryJobsRequest,
 )
 from anvilmq_proto.v1.queue_service_pb2 import CleanQueueRequest, DrainQueueRequest, ObliterateQueueRequest
@@ -67,6 +68,24 @@ class BulkActions:
         return self._run_action_sync(
             RetryJobsRequest(filter=job_filter(self.name, options), reset_attempts=reset_attempts), options
         )
+
+    async def redrive_jobs(self, *, failed_in: str = "", **options: Unpack[FilterOptions]) -> ActionResult:
+        """Send the matching dead letters back to the queues in which they failed, with their original options.
+
+        `states` defaults to waiting, delayed and failed.
+
+        Args:
+            failed_in: Send back only the jobs that failed in this queue.
+            **options: See `FilterOptions`.
+        """
+        request = RedriveJobsRequest(filter=job_filter(self.name, options), failed_in=failed_in)
+        return await self._run_action(request, options)
+
+    def redrive_jobs_sync(self, *, failed_in: str = "", **options: Unpack[FilterOptions]) -> ActionResult:
+        """Blocking version of `redrive_jobs`, for code that is not running in an event loop."""
+        forbid_on_loop("redrive_jobs")
+        request = RedriveJobsRequest(filter=job_filter(self.name, options), failed_in=failed_in)
+        return self._run_action_sync(request, options)
 
     async def promote_jobs(self, **options: Unpack[FilterOptions]) -> ActionResult:
         """Make the matching delayed jobs due now. `states` is ignored.

@@ -36,6 +36,7 @@ class QueueSettings(TypedDict, total=False):
             the same payload, and `Job.failure` describes the failure.
         dead_letter_job: Name of the follow-up job. Each of these two settings defaults to the failed job's value. Set
             both to an empty string, the default, to add no follow-up jobs.
+        dead_letter_expired: Also add a follow-up job when a job expires before it starts.
     """
 
     max_active: int
@@ -50,6 +51,7 @@ class QueueSettings(TypedDict, total=False):
     ordering_delay: Duration
     dead_letter_queue: str
     dead_letter_job: str
+    dead_letter_expired: bool
 
 
 _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
@@ -65,6 +67,7 @@ _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
     "ordering_delay": durations.parse_ms,
     "dead_letter_queue": option_values.text,
     "dead_letter_job": option_values.text,
+    "dead_letter_expired": option_values.flag,
 }
 
 
@@ -98,4 +101,6 @@ def from_message(config: pb.QueueConfig) -> QueueSettings:
     )
     if config.dead_letter_queue or config.dead_letter_job:
         settings["dead_letter_queue"], settings["dead_letter_job"] = config.dead_letter_queue, config.dead_letter_job
+    if config.dead_letter_expired:
+        settings["dead_letter_expired"] = True
     return settings

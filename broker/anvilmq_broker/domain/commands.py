@@ -27,8 +27,8 @@ from anvilmq_broker.domain.messages import (
 )
 
 GroupCommand = groups.PauseGroup | groups.ResumeGroup | groups.UpdateGroup | groups.LimitGroup
-JobCommand = jobs.RetryJob | jobs.DeleteJob | admin.UpdateJob | admin.PromoteJob | admin.BulkBatch
-JobOutcome = jobs.RetriedJob | jobs.DeletedJobs | admin.EditedJob | admin.BulkResult
+JobCommand = jobs.RetryJob | jobs.DeleteJob | admin.UpdateJob | admin.PromoteJob | admin.RedriveJob | admin.BulkBatch
+JobOutcome = jobs.RetriedJob | jobs.DeletedJobs | admin.EditedJob | admin.RedrivenJob | admin.BulkResult
 FlowCommand = flows.AddFlows | flows.MergeFlow | flows.CancelFlow | flows.RetryFlow
 FlowOutcome = flows.AddedFlows | flows.MergedFlow | flows.CancelledFlow | flows.RetriedFlow
 QueueCommand = queues.UpdateQueue | queues.ApplyQueue | queues.ResetQueue | queues.LimitQueue

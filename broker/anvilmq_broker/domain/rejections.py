@@ -86,6 +86,11 @@ def job_active(job: Job) -> Rejection:
     return _wrong_state("JOB_ACTIVE", job, "is active; cancel it and wait for it to finish, or set force", "job_id")
 
 
+def cannot_redrive(job: Job, problem: str) -> Rejection:
+    """Reject a request to send a job back to the queue in which it failed."""
+    return _wrong_state("JOB_STATE", job, problem, "job_id")
+
+
 def step_active(job: Job, step: str) -> Rejection:
     """Reject a retry that would reset a running step."""
     problem = f"is active, and the retry would reset its step {step!r}; wait for the job to finish, or cancel it"

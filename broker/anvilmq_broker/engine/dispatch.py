@@ -9,7 +9,7 @@ A slot is a worker's capacity for one job. Its handle is an integer that identif
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
 from anvilmq_broker.domain.messages.workers import HandlerLimits
@@ -46,9 +46,15 @@ class QueueState:
 
 
 class Pool:
-    """A group of worker slots that serves a set of queues. It belongs to a session or a waiting ClaimJobs call."""
+    """A group of worker slots that serves a set of queues. It belongs to a session or a waiting ClaimJobs call.
 
-    __slots__ = ("concurrency", "consecutive", "credit", "id", "paused", "peer", "queue_states", "queues", "slot")
+    Attributes:
+        prefetch: How much of the credit is for jobs that would have to wait for a slot.
+    """
+
+    __slots__ = (
+        "concurrency", "consecutive", "credit", "id", "paused", "peer", "prefetch", "queue_states", "queues", "slot",
+    )  # fmt: skip
 
     def __init__(self, id: int, peer: Peer, queues: list[str], slot: protocol.Slot) -> None:
         self.id = id
@@ -57,6 +63,7 @@ class Pool:
         self.slot = slot
         self.concurrency = 0
         self.credit = 0
+        self.prefetch = 0
         self.consecutive = 0
         self.paused = False
         self.queue_states: list[QueueState] = []
@@ -65,7 +72,8 @@ class Pool:
 class Dispatcher:
     """Tracks worker credit and matches it to queues that have ready jobs."""
 
-    def __init__(self) -> None:
+    def __init__(self, limits_strictly: Callable[[Iterable[str]], bool]) -> None:
+        self._limits_strictly = limits_strictly
         self._queues: dict[str, QueueState] = {}
         self._ready: dict[QueueState, None] = {}
         self._later: Timers[str] = Timers()
@@ -283,10 +291,12 @@ class Dispatcher:
         ring = state.ring
         while ring:
             pool = next(iter(ring))
-            if pool.credit and not pool.paused and not pool.peer.congested:
+            # A prefetched job would start later than a strict limit has counted it (rule 4.2).
+            has_credit = pool.credit > pool.prefetch or (pool.credit and not self._limits_strictly(pool.queues))
+            if has_credit and not pool.paused and not pool.peer.congested:
                 return pool
             del ring[pool]
-            if pool.credit and not pool.paused:
+            if has_credit and not pool.paused:
                 self._congested[pool] = None
         return None
 

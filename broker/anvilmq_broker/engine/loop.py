@@ -86,7 +86,7 @@ class Engine:
         self._clock = clock
         self._telemetry = telemetry
         self._time = BrokerTime(clock)
-        self.memory = Memory(clock, telemetry, store.set_worker_limits, probes)
+        self.memory = Memory(clock, telemetry, store, probes)
         self._inbox = Inbox(hub, self.memory, clock, telemetry, store.limits_concurrency, linger_ms)
         self._reader = Reader(store, self.memory.leases, self.memory.sessions, telemetry, durability, self._stopped)
         self._long_calls = long_calls.LongCalls(store, clock, telemetry, renderer)

@@ -26,7 +26,6 @@ from anvilmq_broker.engine.scheduler import Scheduler
 from anvilmq_broker.engine.sessions import Session, Sessions
 from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.engine.waits import WaitingClaims, Watch, Watches, is_repeatable
-from anvilmq_broker.engine.worker_settings import SetLimits
 from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
@@ -69,14 +68,14 @@ class Memory:
     """Holds the engine's leases, credit, sessions, waiting calls and timers."""
 
     def __init__(
-        self, clock: Clock, telemetry: Telemetry, set_limits: SetLimits, probes: GatewayProbes | None = None
+        self, clock: Clock, telemetry: Telemetry, store: protocol.Store, probes: GatewayProbes | None = None
     ) -> None:
         self.probes = probes
         self._clock = clock
         self._telemetry = telemetry
         self.leases = Leases(clock)
-        self.dispatcher = Dispatcher()
-        self.sessions = Sessions(self.dispatcher, self.leases, clock, set_limits)
+        self.dispatcher = Dispatcher(store.limits_strictly)
+        self.sessions = Sessions(self.dispatcher, self.leases, clock, store.set_worker_limits)
         self.claims = WaitingClaims(self.dispatcher)
         self.watches = Watches()
         self.event_polls = EventPolls()

@@ -143,6 +143,7 @@ class Sessions:
             self._mark_responsive(session)
             for pool_id, jobs in message.credits:
                 if (pool := session.pools.get(pool_id)) is not None:
+                    pool.prefetch = message.prefetch.get(pool_id, 0)
                     self._dispatcher.add_credit(pool, jobs)
 
     def drain(self, peer: Peer, message: DrainSession, notices: PendingNotices) -> None:

@@ -17,6 +17,7 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "queues",
     "failure_filters",
     "dead_letters",
+    "redrive",
     "durable_handlers",
     "backfill",
     "graphs",

@@ -57,6 +57,8 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.JobService/RetryJob": jobs.retry_job,
     "/anvilmq.v1.JobService/DeleteJob": jobs.delete_job,
     "/anvilmq.v1.JobService/UpdateJob": job_edits.update_job,
+    "/anvilmq.v1.JobService/RedriveJob": job_edits.redrive_job,
+    "/anvilmq.v1.JobService/RedriveJobs": bulk_actions.redrive_jobs,
     "/anvilmq.v1.JobService/PromoteJob": job_edits.promote_job,
     "/anvilmq.v1.JobService/SignalJob": checkpoints.signal_job,
     "/anvilmq.v1.JobService/RetryJobs": bulk_actions.retry_jobs,

@@ -16,7 +16,7 @@ from anvilmq_broker.domain.errors import Constraint
 from anvilmq_broker.domain.events import Run
 from anvilmq_broker.domain.messages import groups as group_messages
 from anvilmq_broker.domain.messages.adding import AddJobs
-from anvilmq_broker.domain.messages.admin import BulkBatch, PromoteJob, UpdateJob
+from anvilmq_broker.domain.messages.admin import BulkBatch, PromoteJob, RedriveJob, UpdateJob
 from anvilmq_broker.domain.messages.attempts import Claim, Report, Settle
 from anvilmq_broker.domain.messages.checkpoints import SaveSteps, SendSignal
 from anvilmq_broker.domain.messages.deduplication import (
@@ -49,7 +49,7 @@ from anvilmq_broker.store.handlers.flows import deferred, flows, merges, templat
 from anvilmq_broker.store.handlers.graphs import progress, signal_routing
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.maintenance import clock_steps, pruning
-from anvilmq_broker.store.handlers.managing import cancellations, edits, group_controls, retries
+from anvilmq_broker.store.handlers.managing import cancellations, edits, group_controls, redrives, retries
 from anvilmq_broker.store.handlers.queues import limits, settings
 from anvilmq_broker.store.handlers.running import claims, handler_limits, reports, settlements, suspects, timeouts
 from anvilmq_broker.store.handlers.schedulers import definitions, queue_removal, ticks
@@ -86,6 +86,7 @@ _HANDLERS: dict[type, Handler] = {
     Prune: pruning.prune,
     Trim: _each(pruning.trim),
     RetryJob: _each(retries.retry_job),
+    RedriveJob: _each(redrives.redrive_job),
     DeleteJob: _each(removals.delete_job),
     group_messages.PauseGroup: _each(group_controls.pause),
     group_messages.ResumeGroup: _each(group_controls.resume),
@@ -208,6 +209,14 @@ class SqlBatch(Transaction):
         try:
             return self.attempt(partial(self._run, handler, group))
         except Constraint as error:
+            if isinstance(command := group[0], AddJobs) and len(group) == 1:
+                return self._replay_items(command)
             if len(group) == 1:
                 return [Applied(rejections.constraint_violated(error.name), [])]
         return [applied for command in group for applied in self._replay(handler, [command])]
+
+    def _replay_items(self, command: AddJobs) -> list[Applied]:
+        try:
+            return self.attempt(partial(self._run, _each(adds.add_in_sequence), [command]))
+        except Constraint as error:
+            return [Applied(rejections.constraint_violated(error.name), [])]

@@ -10,7 +10,8 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.adding import AddedJobs, NewJob, PolicyPatch
 from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.queues import controls as queue_controls
-from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.queues import retention, throttling
+from anvilmq_broker.domain.queues.dead_letters import Chain
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.domain.timers import Timers
@@ -102,7 +103,7 @@ class Staged(msgspec.Struct):
     ended: set[str] = set()
     ended_deduplicated: list[Job] = []
     ended_calls: list[int] = []
-    follow_ups: list[NewJob] = []
+    follow_ups: list[tuple[NewJob, Chain]] = []
     finished_steps: list[int] = []
     graph_nodes: set[int] = set()
     graph_work: int = 0
@@ -165,6 +166,7 @@ class Cache:
         self.queue_names: dict[int, str] = {}
         self.concurrency_limited: set[str] = set()
         self.size_limited: set[str] = set()
+        self.strictly_limited: set[str] = set()
         self.worker_limits: dict[str, tuple[RateLimit, ...]] = {}
         """By queue name, the rate limits that connected workers declare. They can change during a transaction."""
         self.counts: dict[int, int] = {}
@@ -243,6 +245,7 @@ class Cache:
                     names.add(queue.name)
                 else:
                     names.discard(queue.name)
+        (self.strictly_limited.add if throttling.is_strict(controls) else self.strictly_limited.discard)(queue.name)
         if controls != queue.controls:
             queue.controls = controls
 

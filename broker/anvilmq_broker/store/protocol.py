@@ -8,7 +8,7 @@ deterministic, because the caller supplies the time and the random source.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
@@ -432,6 +432,9 @@ class Store(Protocol):
 
     def limits_concurrency(self, queue: str) -> bool:
         """Return whether the queue has a concurrency limit, without querying the database."""
+
+    def limits_strictly(self, queues: Iterable[str]) -> bool:
+        """Return whether any of the queues has a strict rate limit, without querying the database."""
 
     def waiting_since_ms(self, now_ms: int) -> dict[str, int]:
         """Return, for each queue with ready jobs, the time at which its longest-waiting job became ready.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from anvilmq_broker.domain.commands import Command, Query, QueryResult
@@ -118,6 +118,9 @@ class SqlStore:
 
     def limits_concurrency(self, queue: str) -> bool:
         return queue in self.cache.concurrency_limited
+
+    def limits_strictly(self, queues: Iterable[str]) -> bool:
+        return bool(self.cache.strictly_limited) and not self.cache.strictly_limited.isdisjoint(queues)
 
     def waiting_since_ms(self, now_ms: int) -> dict[str, int]:
         return ready_queue.waiting_since_ms(self._require_open(), self.cache.queues, now_ms)

@@ -27,6 +27,7 @@ from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 _MAX_OPERATIONS: Final = 16
 _JOB_REQUESTS: Final[dict[str, Any]] = {
     "retry": job_api.RetryJobsRequest,
+    "redrive": job_api.RedriveJobsRequest,
     "promote": job_api.PromoteJobsRequest,
     "cancel": job_api.CancelJobsRequest,
     "delete": job_api.DeleteJobsRequest,

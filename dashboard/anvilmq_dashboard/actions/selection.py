@@ -13,7 +13,13 @@ from anvilmq_dashboard.presentation.formats import plural
 from anvilmq_dashboard.web.context import Context
 
 _MAX_JOBS: Final = 200
-_PAST: Final = {"retry": "Retried", "promote": "Promoted", "cancel": "Cancelled", "delete": "Deleted"}
+_PAST: Final = {
+    "retry": "Retried",
+    "redrive": "Sent back",
+    "promote": "Promoted",
+    "cancel": "Cancelled",
+    "delete": "Deleted",
+}
 
 
 async def perform(context: Context) -> Response:

@@ -43,6 +43,11 @@ async def _restart_job(context: Context, job_id: str) -> str:
     return "The job will run again from its first step."
 
 
+async def _redrive_job(context: Context, job_id: str) -> str:
+    job = await context.admin.redrive_job(job_api.RedriveJobRequest(job_id=job_id))
+    return f"Sent the job back to {job.queue}."
+
+
 async def _promote_job(context: Context, job_id: str) -> str:
     await context.admin.promote_job(job_api.PromoteJobRequest(job_id=job_id))
     return "The job is now due."
@@ -207,6 +212,7 @@ class Action(NamedTuple):
 ACTIONS: Final = {
     "retry-job": Action(_retry_job),
     "restart-job": Action(_restart_job, _describe_job_restart),
+    "redrive-job": Action(_redrive_job),
     "promote-job": Action(_promote_job),
     "cancel-job": Action(_cancel_job, _describe_job_cancellation),
     "delete-job": Action(_delete_job, _describe_job_deletion),

@@ -41,8 +41,19 @@ async def index(context: Context) -> Response:
     counts = None
     if selected.keys() <= {"queue", "state"} and not job_filter.search and not queues.next_page_token:
         counts = formats.sum_counts(queue.counts for queue in queues.queues if job_filter.queue in {"", queue.queue})
+    dead_letter_queues = {
+        queue.config.dead_letter_queue or queue.queue
+        for queue in queues.queues
+        if queue.config.dead_letter_queue or queue.config.dead_letter_job
+    }
     return context.render(
-        "jobs.html", page=page, listing=request, queues=queues.queues, counts=counts, selected=selected
+        "jobs.html",
+        page=page,
+        listing=request,
+        queues=queues.queues,
+        counts=counts,
+        selected=selected,
+        has_dead_letters=job_filter.queue in dead_letter_queues,
     )
 
 

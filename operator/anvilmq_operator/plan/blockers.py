@@ -43,7 +43,7 @@ def of(job: types.Job, pooled: Collection[str] = ()) -> Verdict | None:
         )
         return Verdict(Reason.RUN_BLOCKED, message)
     last = job.attempts[-1] if job.attempts else types.Attempt()
-    if job.state in _QUEUED and last.outcome == types.ATTEMPT_OUTCOME_RELEASED and "no handler" in last.error.message:
+    if job.state in _QUEUED and last.outcome == types.ATTEMPT_OUTCOME_RELEASED and _lacked_handler(last.error):
         message = f"a worker of queue {job.queue} has no handler for job {job.name}; add one or correct the job name"
         return Verdict(Reason.NO_HANDLER, message)
     return None
@@ -52,6 +52,11 @@ def of(job: types.Job, pooled: Collection[str] = ()) -> Verdict | None:
 def no_worker(queue: str) -> Verdict:
     """Describe a queue that has a ready job but no worker."""
     return Verdict(Reason.NO_WORKER, f"no worker serves queue {queue}; start one or correct the queue name")
+
+
+def _lacked_handler(error: types.JobError) -> bool:
+    # A broker before 0.3.0 stores only the reason that the SDKs give.
+    return error.type == "NoHandler" or error.message.startswith("the worker has no handler")
 
 
 def _walk(node: flow_service_pb2.FlowTree) -> Iterator[flow_service_pb2.FlowTree]:

@@ -328,6 +328,22 @@ class RetryJobResponse(_message.Message):
     state: _types_pb2.JobState
     def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ...) -> None: ...
 
+class RedriveJobRequest(_message.Message):
+    __slots__ = ("job_id",)
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    def __init__(self, job_id: _Optional[str] = ...) -> None: ...
+
+class RedriveJobResponse(_message.Message):
+    __slots__ = ("job_id", "queue", "state")
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    queue: str
+    state: _types_pb2.JobState
+    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ...) -> None: ...
+
 class PromoteJobRequest(_message.Message):
     __slots__ = ("job_id",)
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
@@ -429,6 +445,43 @@ class RetryJobsResponse(_message.Message):
     next_page_token: str
     skip_reasons: _containers.ScalarMap[str, str]
     def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...
+
+class RedriveJobsRequest(_message.Message):
+    __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "failed_in")
+    FILTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    ALL_QUEUES_FIELD_NUMBER: _ClassVar[int]
+    FAILED_IN_FIELD_NUMBER: _ClassVar[int]
+    filter: JobFilter
+    limit: int
+    dry_run: bool
+    page_token: str
+    all_queues: bool
+    failed_in: str
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., failed_in: _Optional[str] = ...) -> None: ...
+
+class RedriveJobsResponse(_message.Message):
+    __slots__ = ("redriven_count", "skipped_count", "more", "next_page_token", "skip_reasons")
+    class SkipReasonsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    REDRIVEN_COUNT_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    SKIP_REASONS_FIELD_NUMBER: _ClassVar[int]
+    redriven_count: int
+    skipped_count: int
+    more: bool
+    next_page_token: str
+    skip_reasons: _containers.ScalarMap[str, str]
+    def __init__(self, redriven_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class PromoteJobsRequest(_message.Message):
     __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues")

@@ -18,7 +18,7 @@ GROUP_FAILURE_POLICY_CONTINUE: GroupFailurePolicy
 GROUP_FAILURE_POLICY_HALT: GroupFailurePolicy
 
 class QueueConfig(_message.Message):
-    __slots__ = ("max_active", "rate_limit", "group_concurrency", "group_rate_limit", "on_group_failure", "ordering_delay_ms", "defaults", "max_completed", "max_failed", "max_jobs", "paused", "dead_letter_queue", "dead_letter_job")
+    __slots__ = ("max_active", "rate_limit", "group_concurrency", "group_rate_limit", "on_group_failure", "ordering_delay_ms", "defaults", "max_completed", "max_failed", "max_jobs", "paused", "dead_letter_queue", "dead_letter_job", "dead_letter_expired")
     MAX_ACTIVE_FIELD_NUMBER: _ClassVar[int]
     RATE_LIMIT_FIELD_NUMBER: _ClassVar[int]
     GROUP_CONCURRENCY_FIELD_NUMBER: _ClassVar[int]
@@ -32,6 +32,7 @@ class QueueConfig(_message.Message):
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     DEAD_LETTER_QUEUE_FIELD_NUMBER: _ClassVar[int]
     DEAD_LETTER_JOB_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTER_EXPIRED_FIELD_NUMBER: _ClassVar[int]
     max_active: int
     rate_limit: _types_pb2.RateLimit
     group_concurrency: int
@@ -45,7 +46,8 @@ class QueueConfig(_message.Message):
     paused: bool
     dead_letter_queue: str
     dead_letter_job: str
-    def __init__(self, max_active: _Optional[int] = ..., rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., group_concurrency: _Optional[int] = ..., group_rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., on_group_failure: _Optional[_Union[GroupFailurePolicy, str]] = ..., ordering_delay_ms: _Optional[int] = ..., defaults: _Optional[_Union[_types_pb2.JobPolicy, _Mapping]] = ..., max_completed: _Optional[int] = ..., max_failed: _Optional[int] = ..., max_jobs: _Optional[int] = ..., paused: bool = ..., dead_letter_queue: _Optional[str] = ..., dead_letter_job: _Optional[str] = ...) -> None: ...
+    dead_letter_expired: bool
+    def __init__(self, max_active: _Optional[int] = ..., rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., group_concurrency: _Optional[int] = ..., group_rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., on_group_failure: _Optional[_Union[GroupFailurePolicy, str]] = ..., ordering_delay_ms: _Optional[int] = ..., defaults: _Optional[_Union[_types_pb2.JobPolicy, _Mapping]] = ..., max_completed: _Optional[int] = ..., max_failed: _Optional[int] = ..., max_jobs: _Optional[int] = ..., paused: bool = ..., dead_letter_queue: _Optional[str] = ..., dead_letter_job: _Optional[str] = ..., dead_letter_expired: bool = ...) -> None: ...
 
 class Queue(_message.Message):
     __slots__ = ("queue", "config", "counts", "pause_reason", "oldest_waiting_age_ms", "connected_workers", "group_count", "blocked_group_count", "rate_limited_until_at_ms", "revision", "owner", "totals", "halted_group_count", "retrying_count", "retrying_count_is_capped", "recent", "prioritized_count")

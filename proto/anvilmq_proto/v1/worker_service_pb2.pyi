@@ -210,12 +210,14 @@ class HandlerLimits(_message.Message):
     def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., max_attempts: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ...) -> None: ...
 
 class Credit(_message.Message):
-    __slots__ = ("pool", "jobs")
+    __slots__ = ("pool", "jobs", "prefetch")
     POOL_FIELD_NUMBER: _ClassVar[int]
     JOBS_FIELD_NUMBER: _ClassVar[int]
+    PREFETCH_FIELD_NUMBER: _ClassVar[int]
     pool: int
     jobs: int
-    def __init__(self, pool: _Optional[int] = ..., jobs: _Optional[int] = ...) -> None: ...
+    prefetch: int
+    def __init__(self, pool: _Optional[int] = ..., jobs: _Optional[int] = ..., prefetch: _Optional[int] = ...) -> None: ...
 
 class Delivery(_message.Message):
     __slots__ = ("job_id", "lease_token", "queue", "name", "data", "content_type", "attempt", "max_attempts", "lease_ms", "attempt_timeout_ms", "headers", "created_at_ms", "group_id", "pool", "flow_id", "node_key", "child_count", "failed_children", "priority", "labels", "order_key", "idempotency_key", "scheduler", "tick_at_ms", "starts", "stalled_count", "progress_json", "custom_id", "checkpoints")
@@ -342,7 +344,7 @@ class Wait(_message.Message):
     def __init__(self, kind: _Optional[_Union[_types_pb2.CheckpointKind, str]] = ..., name: _Optional[str] = ..., duration_ms: _Optional[int] = ..., signal: _Optional[str] = ...) -> None: ...
 
 class Settlement(_message.Message):
-    __slots__ = ("job_id", "lease_token", "outcome", "result", "result_content_type", "error", "non_retryable", "retry_after_ms", "delay_ms", "reason", "uncounted", "waits")
+    __slots__ = ("job_id", "lease_token", "outcome", "result", "result_content_type", "error", "non_retryable", "retry_after_ms", "delay_ms", "reason", "uncounted", "waits", "no_handler")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
@@ -355,6 +357,7 @@ class Settlement(_message.Message):
     REASON_FIELD_NUMBER: _ClassVar[int]
     UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
     WAITS_FIELD_NUMBER: _ClassVar[int]
+    NO_HANDLER_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     lease_token: str
     outcome: SettleOutcome
@@ -367,7 +370,8 @@ class Settlement(_message.Message):
     reason: str
     uncounted: bool
     waits: _containers.RepeatedCompositeFieldContainer[Wait]
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., outcome: _Optional[_Union[SettleOutcome, str]] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., non_retryable: bool = ..., retry_after_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., uncounted: bool = ..., waits: _Optional[_Iterable[_Union[Wait, _Mapping]]] = ...) -> None: ...
+    no_handler: bool
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., outcome: _Optional[_Union[SettleOutcome, str]] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., non_retryable: bool = ..., retry_after_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., uncounted: bool = ..., waits: _Optional[_Iterable[_Union[Wait, _Mapping]]] = ..., no_handler: bool = ...) -> None: ...
 
 class SettleJobsRequest(_message.Message):
     __slots__ = ("seq", "settlements", "retention")

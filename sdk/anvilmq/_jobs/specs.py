@@ -327,6 +327,10 @@ class JobRef(Generic[A, R]):
         spec = types_pb2.JobSpec.FromString(self._encoded_defaults)
         if content_type:
             spec.content_type = content_type
+        for state in ("completed", "failed"):
+            # The definition's count would delete the job before the retention time that this call chooses.
+            if overrides.get(f"retain_{state}") is not None and f"keep_{state}" in self.options:
+                options.apply(spec, {f"keep_{state}": None})
         options.apply(spec, overrides)
         if spec.queue != self.queue:
             self._check_queue(spec.queue)

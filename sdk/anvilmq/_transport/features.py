@@ -22,7 +22,8 @@ _FILTER_FIELDS: Final = (
 )  # fmt: skip
 _FEATURES: Final[dict[str, dict[str, str]]] = {
     "filter": dict.fromkeys(_FILTER_FIELDS, "failure_filters") | {"custom_id": "custom_ids"},
-    "config": dict.fromkeys(("dead_letter_queue", "dead_letter_job"), "dead_letters"),
+    "config": dict.fromkeys(("dead_letter_queue", "dead_letter_job"), "dead_letters")
+    | {"dead_letter_expired": "redrive"},
 }
 """For requests that contain a job filter or queue settings, the feature that each newer field needs."""
 _JOB_FIELDS: Final = {"custom_id": "custom_ids"} | dict.fromkeys(("keep_completed", "keep_failed"), "retention_counts")

@@ -227,8 +227,8 @@ class Dispatcher:
         session.leases.add(attempt.job_id, attempt.token, delivery.lease_ms, timeout_ms, attempt, now)
         return attempt
 
-    def _release(self, attempt: Attempt, reason: str, *, delay_ms: int = 0) -> None:
-        self._end_unstarted(attempt, settlements.release(attempt, reason, delay_ms=delay_ms))
+    def _release(self, attempt: Attempt, reason: str) -> None:
+        self._end_unstarted(attempt, settlements.release(attempt, reason))
 
     def _end_unstarted(self, attempt: Attempt, ending: AttemptResult) -> None:
         self._executor.end_unstarted(attempt, ending)
@@ -238,7 +238,8 @@ class Dispatcher:
         """Release a job that has no handler, logging once per job name."""
         slots = next(iter(self._pools.values()))  # Any pool will do, because the job never takes a slot.
         attempt = self._create_attempt(delivery, cast("RunnableJob", None), slots, now)
-        self._release(attempt, "the worker has no handler for this job", delay_ms=UNKNOWN_DELAY_MS)
+        reason = "the worker has no handler for this job"
+        self._end_unstarted(attempt, settlements.release(attempt, reason, delay_ms=UNKNOWN_DELAY_MS, no_handler=True))
         name = (delivery.queue, delivery.name)
         if name not in self._unknown:
             self._unknown.add(name)

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from anvilmq._jobs.attempts import Attempt
+from anvilmq_proto.v1.worker_service_pb2 import Credit
 
 MAX_OPEN_CREDIT: Final = 1_000
 """The most jobs that the broker lets one pool request at a time."""
@@ -50,6 +51,7 @@ class Slots:
         self._waiting: deque[Attempt] = deque()
         self._mean_run_s: float | None = None
         self._cooldown_runs = 0
+        self._reported_excess = 0
 
     @property
     def running(self) -> int:
@@ -124,6 +126,16 @@ class Slots:
         taken = len(self._running) + len(self._waiting) + self.open_credit
         missing = self.slots + self._prefetch(round_trip_s) - taken
         return max(0, min(missing, MAX_OPEN_CREDIT - self.open_credit))
+
+    def grant(self, jobs: int) -> Credit | None:
+        """Request more jobs. Return None if there are none, and the broker's count of free slots is still right."""
+        self.open_credit += jobs
+        with self._lock:
+            excess = max(0, len(self._running) + len(self._waiting) + self.open_credit - self.slots)
+        if not jobs and excess >= self._reported_excess:
+            return None
+        self._reported_excess = excess
+        return Credit(pool=self.pool_id, jobs=jobs, prefetch=excess)
 
     def has_ample_credit(self, round_trip_s: float) -> bool:
         """Return whether the broker can still deliver more than half of the jobs that this pool can hold."""

@@ -302,9 +302,8 @@ class Session:
                 # Let each pool request all the jobs that `max_jobs` still allows. If that number were divided between
                 # the pools, an idle pool would never use its share.
                 missing = min(missing, jobs_left - slots.open_credit)
-            if missing > 0:
-                slots.open_credit += missing
-                grants.append(wire.Credit(pool=slots.pool_id, jobs=missing))
+            if grant := slots.grant(max(0, missing)):
+                grants.append(grant)
         return grants
 
     def _on_response(self, stream: _StreamState, response: wire.WorkResponse) -> None:

@@ -64,13 +64,16 @@ def interrupted(attempt: Attempt, error: BaseException | None = None) -> Attempt
     return release(attempt, attempt.cause_text or str(attempt.cause), error=error)
 
 
-def release(attempt: Attempt, reason: str, *, delay_ms: int = 0, error: BaseException | None = None) -> AttemptResult:
+def release(
+    attempt: Attempt, reason: str, *, delay_ms: int = 0, error: BaseException | None = None, no_handler: bool = False
+) -> AttemptResult:
     settlement = wire.Settlement(
         job_id=attempt.job_id,
         lease_token=attempt.token,
         outcome=wire.SETTLE_OUTCOME_RELEASE,
         delay_ms=delay_ms,
         reason=storable_text(reason, MAX_REASON_BYTES),
+        no_handler=no_handler,
     )
     return AttemptResult(settlement, size=MAX_REASON_BYTES, error=error)
 

@@ -115,6 +115,7 @@ def _jobs() -> typer.Typer:
     register(group, "wait", jobs.wait)
     register(group, "cancel", jobs.cancel)
     register(group, "retry", jobs.retry)
+    register(group, "redrive", jobs.redrive)
     register(group, "promote", jobs.promote)
     register(group, "edit", job_edit.edit)
     register(group, "signal", job_signal.signal)

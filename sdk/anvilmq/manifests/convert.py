@@ -98,6 +98,8 @@ def queue(name: str, spec: specs.QueueSpec) -> queue_service_pb2.ApplyQueueReque
         dead_letter_queue=spec.dead_letter.queue,
         dead_letter_job=spec.dead_letter.job,
     )
+    if spec.dead_letter.expired:
+        config.dead_letter_expired = True
     return queue_service_pb2.ApplyQueueRequest(queue=spec.queue_name or name, config=config)
 
 

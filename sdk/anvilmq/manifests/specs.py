@@ -190,6 +190,7 @@ class DeadLetter(_Spec, frozen=True):
 
     queue: str | None = None
     job: str | None = None
+    expired: bool | None = None
 
 
 class QueueSpec(_Spec, frozen=True):

@@ -12,12 +12,19 @@ from anvilmq.admin import Admin
 from anvilmq_proto.v1 import job_service_pb2 as job
 from anvilmq_proto.v1 import queue_service_pb2 as queue
 
-FilterRequest = job.RetryJobsRequest | job.PromoteJobsRequest | job.CancelJobsRequest | job.DeleteJobsRequest
+FilterRequest = (
+    job.RetryJobsRequest
+    | job.RedriveJobsRequest
+    | job.PromoteJobsRequest
+    | job.CancelJobsRequest
+    | job.DeleteJobsRequest
+)
 QueueRequest = queue.DrainQueueRequest | queue.CleanQueueRequest | queue.ObliterateQueueRequest
 Request = FilterRequest | QueueRequest
 
 _RPCS: Final[Mapping[type, tuple[Callable[[Admin, Any], Awaitable[Any]], str]]] = {
     job.RetryJobsRequest: (Admin.retry_jobs, "retried_count"),
+    job.RedriveJobsRequest: (Admin.redrive_jobs, "redriven_count"),
     job.PromoteJobsRequest: (Admin.promote_jobs, "promoted_count"),
     job.CancelJobsRequest: (Admin.cancel_jobs, "cancelled_count"),
     job.DeleteJobsRequest: (Admin.delete_jobs, "deleted_count"),

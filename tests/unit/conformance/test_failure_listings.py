@@ -16,7 +16,7 @@ def test_each_kind_of_unsuccessful_attempt_is_reported(store):
         fail(failed, ErrorInfo("Down", "host 1"), non_retryable=True),
         fail(retried, ErrorInfo("Down", "host 2")),
         fail(silent),
-        release(unknown, reason="the worker has no handler for this job", delay_ms=5_000),
+        release(unknown, reason="the worker has no handler for this job", delay_ms=5_000, no_handler=True),
         release(postponed, reason="later", delay_ms=5_000),
     )
     store.stall(stalled)

@@ -85,3 +85,15 @@ async def test_replayed_event_has_the_result_or_says_that_it_is_gone(api):
     await api.engine.advance(2 * retention.LARGE_RESULT_MS)
     replayed = [(event.result, event.result_unavailable) for event in await api.events("COMPLETED")]
     assert replayed == [(b"42", False), (b"", False), (b"", True), (b"", True)]
+
+
+@rule("1.18")
+@pytest.mark.parametrize("retain_ms", [-1, 3_600_000])
+@pytest.mark.parametrize(("outcome", "state"), [("COMPLETE", "completed"), ("FAIL", "failed")])
+@pytest.mark.parametrize("count", [0, 1])
+async def test_own_retention_time_overrides_the_count_of_the_queue(api, outcome, state, retain_ms, count):
+    await api.call("UpdateQueue", queue="q", config={"defaults": {f"keep_{state}": count}})
+    kept = await api.run(outcome, policy={f"retain_{state}_ms": retain_ms})
+    others = [await api.run(outcome) for _ in range(3)]
+    await api.engine.advance(1_000)
+    assert [job.job_id for job in await api.stored()] == [kept, *others[3 - count :]]

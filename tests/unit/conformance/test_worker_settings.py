@@ -3,6 +3,8 @@
 import asyncio
 import random
 
+import pytest
+
 from anvilmq_broker.domain.state import FinishReason, State, WaitReason
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 from tests.support.faulty_transport import run_until_idle
@@ -47,6 +49,50 @@ async def test_strict_limit_reports_when_it_ends_and_follows_the_clock(api):
     assert await api.claim() == []
     await api.engine.advance(5_000)
     assert len(await api.claim()) == 1
+
+
+@rule("4.2")
+@pytest.mark.parametrize("was_strict", [True, False])
+async def test_strict_limit_counts_the_starts_under_the_previous_limit(api, was_strict):
+    async def set_limit(starts, minutes, strict=True):
+        limit = {"max": starts, "window_ms": minutes * 60_000, "strict": strict}
+        await api.call("UpdateQueue", queue="q", config={"rate_limit": limit})
+
+    await set_limit(12, 10, was_strict)
+    await api.add(40)
+    assert len(await api.claim(20)) == 12
+    await set_limit(6, 20)
+    await api.restart()
+    assert await api.claim(20) == []
+    await api.engine.advance(30_000)
+    await set_limit(15, 20)
+    assert len(await api.claim(20)) == 3
+    await set_limit(16, 10)
+    assert len(await api.claim(20)) == 1
+
+
+@rule("4.3")
+async def test_worker_limit_counts_the_starts_under_the_limit_of_the_previous_worker(api):
+    await api.add(9)
+    async with worker(api, rate_limit={"max": 4, "window_ms": 10_000}):
+        assert len(await api.claim(9)) == 4
+    async with worker(api, "upgraded", rate_limit={"max": 5, "window_ms": 20_000}):
+        assert len(await api.claim(9)) == 1
+
+
+@rule("4.2")
+async def test_strict_limit_delivers_only_to_free_slots(api):
+    async with worker(api) as work:
+        work.wire.send(Frame(credits=[pb.Credit(pool=1, jobs=9, prefetch=7)]))
+        await run_until_idle()
+        await api.call("UpdateQueue", queue="q", config={"rate_limit": {"max": 8, "window_ms": 5_000, "strict": True}})
+        await api.add(8)
+        assert len((await work.wire.receive()).deliveries) == 2
+        work.wire.send(Frame(credits=[pb.Credit(pool=1, jobs=0, prefetch=6)]))
+        assert len((await work.wire.receive()).deliveries) == 1
+        await api.call("UpdateQueue", queue="q", config={"rate_limit": {"max": 0}})
+        work.wire.send(Frame(credits=[pb.Credit(pool=1, jobs=0, prefetch=6)]))
+        assert len((await work.wire.receive()).deliveries) == 5
 
 
 async def test_groups_reject_a_strict_limit(api):

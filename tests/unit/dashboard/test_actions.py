@@ -9,6 +9,7 @@ import pytest
 from anvilmq import errors
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import types_pb2 as types
+from anvilmq_proto.v1.queue_service_pb2 import UpdateQueueRequest
 from tests.support.dashboard_site import text_of
 from tests.support.sample_shop import spec
 
@@ -117,3 +118,18 @@ async def test_confirmation_lists_only_the_filters_that_apply(site):
     await site.add("mail")
     prompt = await post(site, "/bulk/job/delete?state=waiting&prefix=orders")
     assert "Delete 1 job? State waiting Queue All queues" in text_of(prompt)
+
+
+async def test_dead_letters_can_be_sent_back(site):
+    await site.admin.update_queue(UpdateQueueRequest(queue="mail", config={"dead_letter_queue": "dead"}))
+    await site.add("mail", count=3)
+    await site.work("mail", 3, "SMTPError: refused")
+    assert "Redrive" not in await site.read("/jobs?queue=mail&state=failed")
+    assert "Redrive all" in await site.read("/jobs?queue=dead&state=waiting")
+    letter = (await site.admin.list_jobs(job_api.ListJobsRequest(filter={"queue": "dead"}))).jobs[0].job_id
+    assert "Redrive" in await site.read(f"/jobs/{letter}")
+    assert "back to mail" in text_of(await post(site, f"/actions/redrive-job?id={letter}"))
+    done = await confirm(site, await post(site, "/bulk/job/redrive?queue=dead&state=waiting"))
+    assert "Sent back 2 jobs" in text_of(done)
+    assert (await site.queue("mail")).counts == types.JobCounts(waiting=3)
+    assert (await site.queue("dead")).counts == types.JobCounts()

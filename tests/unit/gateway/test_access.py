@@ -56,9 +56,11 @@ IN_QUEUE_Q: dict[str, Message] = {
     "JobService/DeleteJob": job_service_pb2.DeleteJobRequest(job_id=JOB_ID),
     "JobService/UpdateJob": job_service_pb2.UpdateJobRequest(job_id=JOB_ID, priority=1),
     "JobService/SignalJob": job_service_pb2.SignalJobRequest(job_id=JOB_ID, name="go"),
+    "JobService/RedriveJob": job_service_pb2.RedriveJobRequest(job_id=JOB_ID[:-1] + "2"),
     "JobService/PromoteJob": job_service_pb2.PromoteJobRequest(job_id=JOB_ID),
     "JobService/RetryJobs": job_service_pb2.RetryJobsRequest(filter={"queue": "q"}),
     "JobService/PromoteJobs": job_service_pb2.PromoteJobsRequest(filter={"queue": "q"}),
+    "JobService/RedriveJobs": job_service_pb2.RedriveJobsRequest(filter={"queue": "q"}),
     "JobService/CancelJobs": job_service_pb2.CancelJobsRequest(filter={"queue": "q"}),
     "JobService/DeleteJobs": job_service_pb2.DeleteJobsRequest(filter={"queue": "q", "states": ["JOB_STATE_FAILED"]}),
     "QueueService/DrainQueue": queue_service_pb2.DrainQueueRequest(queue="q"),
@@ -158,6 +160,9 @@ def with_scopes(start):
 @asynccontextmanager
 async def populated(harness, method):
     """Create the flow, receipt, template, scheduler and worker that the requests in IN_QUEUE_Q refer to."""
+    if "Redrive" in method:
+        await harness.admin.call("UpdateQueue", queue="q", config={"dead_letter_job": "report"})
+        await harness.admin.settle(*await harness.admin.start_jobs(), "FAIL", non_retryable=True)
     await harness.admin.call("AddFlow", root=node(node(), job=spec(idempotency_key="k")))
     for name in ("FlowTemplateService/UpsertFlowTemplate", "SchedulerService/UpsertScheduler"):
         await harness.admin.call(name, IN_QUEUE_Q[name])
@@ -536,3 +541,44 @@ async def test_dead_letter_queue_needs_access_to_both_queues(with_scopes, method
     else:
         with pytest.raises(Failure, match="lacks the"):
             await call
+
+
+CHANGES = {
+    "dead_letter_queue": "other",
+    "dead_letter_job": "refund",
+    "dead_letter_expired": True,
+    "rate_limit": {"max": 1, "window_ms": 1},
+    "group_rate_limit": {"max": 1, "window_ms": 1},
+    "defaults": {"max_attempts": 1},
+    "paused": True,
+}
+
+
+@pytest.mark.parametrize("field", queue_service_pb2.QueueConfig.DESCRIPTOR.fields_by_name)
+async def test_partial_update_is_authorized_by_the_settings_that_result(with_scopes, field) -> None:
+    """A token for one queue can change any setting that does not affect the jobs that another queue receives."""
+    harness = await with_scopes(admin=["q"], produce=["q"], read=["q"])
+    await harness.admin.call(
+        "UpdateQueue", queue="q", config={"dead_letter_queue": "dead", "dead_letter_job": "notify"}
+    )
+    request = queue_service_pb2.UpdateQueueRequest(queue="q", config={field: CHANGES.get(field, 2)})
+    call = harness.call("QueueService/UpdateQueue", request, metadata=BEARER)
+    if field.startswith("dead_letter"):
+        with pytest.raises(Failure, match="lacks the"):
+            await call
+    else:
+        await call
+    config = (await harness.admin.call("GetQueue", queue="q")).queue.config
+    assert (config.dead_letter_queue, config.dead_letter_job) == ("dead", "notify")
+
+
+async def test_clearing_the_follow_up_name_needs_access_to_the_dead_letter_queue(with_scopes) -> None:
+    harness = await with_scopes(admin=["q"], produce=["q"], read=["q"])
+    await harness.admin.call(
+        "UpdateQueue", queue="q", config={"dead_letter_queue": "dead", "dead_letter_job": "notify"}
+    )
+    request = queue_service_pb2.UpdateQueueRequest(queue="q", config={"dead_letter_job": ""})
+    with pytest.raises(Failure, match="lacks the produce or admin scope for queue 'dead'"):
+        await harness.call("QueueService/UpdateQueue", request, metadata=BEARER)
+    request.config.dead_letter_queue = ""
+    assert not (await harness.call("QueueService/UpdateQueue", request, metadata=BEARER)).queue.config.dead_letter_queue

@@ -24,7 +24,7 @@ from tests.support.faulty_transport import FaultyTransport
 IMPLEMENTED = {
     job_service_pb2: (
         "AddJob AddJobBulk GetJob ListJobs WaitJob ListJobLogs CancelJob RetryJob DeleteJob UpdateJob PromoteJob "
-        "RetryJobs PromoteJobs CancelJobs DeleteJobs SignalJob"
+        "RedriveJob RedriveJobs RetryJobs PromoteJobs CancelJobs DeleteJobs SignalJob"
     ),
     worker_service_pb2: "ClaimJobs SettleJobs RenewLeases ReportProgress AppendJobLogs SaveSteps ListWorkers DrainWorker",
     queue_service_pb2: (
@@ -49,7 +49,7 @@ IMPLEMENTED = {
 RPCS = [(module, name) for module, names in IMPLEMENTED.items() for name in names.split()]
 LONG_TIMEOUTS = dict.fromkeys(
     """AddJobBulk ListJobs SettleJobs SaveSteps UpsertFlowTemplate RunFlowTemplate AddFlow AddFlowBulk AddFlowMerge GetFlow
-    BatchGetFlows ListFlows RetryFlow CancelFlow RetryJobs PromoteJobs CancelJobs DeleteJobs DrainQueue CleanQueue
+    BatchGetFlows ListFlows RetryFlow CancelFlow RedriveJobs RetryJobs PromoteJobs CancelJobs DeleteJobs DrainQueue CleanQueue
     ObliterateQueue""".split(),
     30,
 ) | dict.fromkeys(["CreateBackup", "CompactStorage"], STORAGE_S)

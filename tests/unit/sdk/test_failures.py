@@ -158,3 +158,42 @@ async def test_follow_up_job_reports_timeouts_and_failed_children():
         await env.advance("5m")
         assert sorted(failures) == [("child", "hang", "attempt_timeout"), ("parent", "hang", "child_failed")]
         assert "dead_letter_job" not in (await shop.queue("orders").update(dead_letter_job="")).settings
+
+
+async def test_expired_job_can_be_sent_back_from_the_dead_letter_queue():
+    async with testing.env(app) as env:
+        settings = (await queue.update(dead_letter_queue="dead", dead_letter_expired=True)).settings
+        assert settings["dead_letter_expired"] is True
+        handle = await call.add({}, delay="1h", expires_after="1m")
+        await env.advance("2m")
+        assert (await app.queue("dead").redrive_jobs(failed_in="q")).changed == 1
+        assert await handle.result() is None
+        assert await app.queue("dead").jobs() == []
+
+
+async def test_retention_time_of_a_call_overrides_the_count_of_the_definition():
+    shop = Anvil()
+
+    @shop.job(queue="q", keep_completed=1)
+    async def invoice(job, number): ...
+
+    async with testing.env(shop) as env:
+        await invoice.add(0, retain_completed="forever")
+        for number in range(1, 4):
+            await (await invoice.add(number)).result()
+        await env.advance("1m")
+        assert sorted(job.payload for job in await invoice.jobs()) == [0, 3]
+
+
+async def test_release_counts_as_a_missing_handler_only_if_the_worker_has_none():
+    shop = Anvil()
+
+    @shop.job(queue="q")
+    async def route(job, args):
+        raise Release("this tenant has no handler yet", delay="1h")
+
+    async with testing.env(shop) as env:
+        await route.add(None)
+        await shop.ref("q", "unknown").add(None)
+        await env.advance("1s")
+        assert [job.name for job in await shop.queue("q").jobs(retrying=True)] == ["unknown"]

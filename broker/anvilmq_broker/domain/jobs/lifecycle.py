@@ -36,9 +36,14 @@ def wake(job: Job, context: Context) -> Change:
     return Change(job, requeue(job, 0, context), events.Kind.PROMOTED)
 
 
+def has_expired(starts: int, expires_at_ms: int, now_ms: int) -> bool:
+    """Return whether it is too late for a job to start for the first time (rule 1.9)."""
+    return not starts and 0 < expires_at_ms <= now_ms
+
+
 def expire(job: Job, now_ms: int) -> Change | None:
     """Cancel a job that did not start before its expiry time (rule 1.9). Return None if the timer no longer applies."""
-    if job.starts or job.terminal or not job.expires_at_ms or job.expires_at_ms > now_ms:
+    if job.terminal or not has_expired(job.starts, job.expires_at_ms, now_ms):
         return None
     if job.is_jobless:
         timed_out = replace(job, finish_message="no signal arrived before the timeout")

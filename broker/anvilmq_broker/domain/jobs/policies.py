@@ -32,6 +32,12 @@ def merge(patch: PolicyPatch | None, queue: PolicyPatch | None) -> Policy:
         for name in PolicyPatch.__struct_fields__
         if (value := getattr(source, name)) is not None and value != QUEUE_DEFAULT
     }
+    if patch is not None:
+        # An inherited count would delete the job before the retention time that it chose (rule 1.18).
+        if patch.retain_completed_ms is not None:
+            values["keep_completed"] = patch.keep_completed
+        if patch.retain_failed_ms is not None:
+            values["keep_failed"] = patch.keep_failed
     return _finalize(
         Policy(**values),
         own_attempts=patch is not None and patch.max_attempts is not None,
@@ -44,16 +50,32 @@ def with_handler_limits(policy: Policy, limits: HandlerLimits, attempt: int) -> 
 
     The current attempt is always allowed.
     """
-    own_attempts, own_timeout = policy.own_max_attempts, policy.own_attempt_timeout
-    if own_attempts is None:
-        own_attempts = policy.max_attempts != DEFAULT.max_attempts
-    if own_timeout is None:
-        own_timeout = policy.attempt_timeout_ms != DEFAULT.attempt_timeout_ms
+    own_attempts, own_timeout = _own_limits(policy)
     if not own_attempts and limits.max_attempts is not None:
         policy = replace(policy, max_attempts=max(limits.max_attempts, attempt))
     if not own_timeout and limits.attempt_timeout_ms is not None:
         policy = replace(policy, attempt_timeout_ms=limits.attempt_timeout_ms)
     return _finalize(policy, own_attempts=own_attempts, own_timeout=own_timeout)
+
+
+def to_patch(policy: Policy) -> PolicyPatch:
+    """Return the options that give a new job this policy. Limits that the job inherited are inherited again."""
+    own_attempts, own_timeout = _own_limits(policy)
+    return replace(
+        PolicyPatch(**{name: getattr(policy, name) for name in PolicyPatch.__struct_fields__}),
+        max_attempts=policy.max_attempts if own_attempts else None,
+        attempt_timeout_ms=policy.attempt_timeout_ms if own_timeout else None,
+    )
+
+
+def _own_limits(policy: Policy) -> tuple[bool, bool]:
+    """Return whether the job set its own attempt limit, and its own attempt timeout."""
+    own_attempts, own_timeout = policy.own_max_attempts, policy.own_attempt_timeout
+    if own_attempts is None:
+        own_attempts = policy.max_attempts != DEFAULT.max_attempts
+    if own_timeout is None:
+        own_timeout = policy.attempt_timeout_ms != DEFAULT.attempt_timeout_ms
+    return own_attempts, own_timeout
 
 
 def _finalize(policy: Policy, *, own_attempts: bool, own_timeout: bool) -> Policy:

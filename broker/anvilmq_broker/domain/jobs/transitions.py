@@ -43,8 +43,8 @@ def end_attempt(
 def _error_of(item: Settlement | None) -> ErrorInfo | None:
     if item is None:
         return None
-    if item.outcome == SettleOutcome.RELEASE and item.reason:
-        return ErrorInfo("", item.reason)
+    if item.outcome == SettleOutcome.RELEASE and (item.reason or item.no_handler):
+        return ErrorInfo("NoHandler" if item.no_handler else "", item.reason)
     return item.error
 
 

@@ -8,6 +8,7 @@ import msgspec
 
 from anvilmq_broker.domain.messages.common import JobRef, Value
 from anvilmq_broker.domain.messages.jobs import JobFilter, JobRecord
+from anvilmq_broker.domain.state import State
 
 
 class UpdateJob(msgspec.Struct, frozen=True, array_like=True, tag=400):
@@ -33,6 +34,21 @@ class PromoteJob(msgspec.Struct, frozen=True, array_like=True, tag=401):
     ref: JobRef
 
 
+class RedriveJob(msgspec.Struct, frozen=True, array_like=True, tag=403):
+    """Send a follow-up job back to the queue in which its cause failed (rule 1.22). Returns RedrivenJob."""
+
+    ref: JobRef
+    allowed: list[str] | None = None
+
+
+class RedrivenJob(msgspec.Struct, frozen=True, array_like=True, tag=412):
+    """The job that was retried or added in place of a follow-up job."""
+
+    ref: JobRef
+    queue: str
+    state: State
+
+
 class EditedJob(msgspec.Struct, frozen=True, array_like=True, tag=410):
     """The job after UpdateJob."""
 
@@ -43,6 +59,7 @@ class BulkAction(StrEnum):
     """An operation on matching jobs. The values are used as metric labels."""
 
     RETRY = "retry"
+    REDRIVE = "redrive"
     PROMOTE = "promote"
     CANCEL = "cancel"
     DELETE = "delete"
@@ -82,6 +99,7 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
         remove_parents: Whether DRAIN also removes the parents in the queue that it would otherwise make runnable.
         remove_schedulers: Whether OBLITERATE also deletes the queue's schedulers.
         include_ids: Whether to list the removed jobs in the result.
+        failed_in: If set, REDRIVE applies only to the follow-up jobs of failures in this queue.
     """
 
     action: BulkAction
@@ -98,6 +116,7 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
     remove_parents: bool = False
     remove_schedulers: bool = False
     include_ids: bool = False
+    failed_in: str = ""
 
 
 class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):

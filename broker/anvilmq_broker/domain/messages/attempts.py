@@ -115,6 +115,7 @@ class Settlement(Value, frozen=True):
     reason: str = ""
     waits: tuple[NewWait, ...] = ()
     uncounted: bool = False
+    no_handler: bool = False
 
 
 class Retention(Value, frozen=True):

@@ -28,6 +28,7 @@ class QueueSettings(Value, frozen=True):
     max_jobs: int = 0
     dead_letter_queue: str = ""
     dead_letter_job: str = ""
+    dead_letter_expired: bool = False
 
 
 class QueueControls(Value, frozen=True):
@@ -101,7 +102,11 @@ class QueueRecord(Value, frozen=True):
 
 
 class UpdateQueue(msgspec.Struct, frozen=True, array_like=True, tag=800):
-    """Change the settings named in `fields`, and pause or resume the queue if `paused` is set. Returns QueueChanged."""
+    """Change the settings named in `fields`, and pause or resume the queue if `paused` is set. Returns QueueChanged.
+
+    Attributes:
+        dead_letter_queues: Patterns of the other queues to which the caller may send follow-up jobs, or None for all.
+    """
 
     queue: str
     settings: QueueSettings = QueueSettings()
@@ -110,6 +115,7 @@ class UpdateQueue(msgspec.Struct, frozen=True, array_like=True, tag=800):
     pause_reason: str = ""
     if_revision: int = 0
     must_exist: bool = False
+    dead_letter_queues: list[str] | None = None
 
 
 class ApplyQueue(msgspec.Struct, frozen=True, array_like=True, tag=801):

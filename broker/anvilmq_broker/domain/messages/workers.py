@@ -84,10 +84,15 @@ class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=70):
 
 
 class AddCredit(msgspec.Struct, frozen=True, array_like=True, tag=71):
-    """Allow more deliveries, given as (pool, jobs) pairs. A pool can have at most 1,000 unused credits."""
+    """Allow more deliveries, given as (pool, jobs) pairs. A pool can have at most 1,000 unused credits.
+
+    Attributes:
+        prefetch: By pool, how much of its credit is for jobs beyond its free slots, if any is.
+    """
 
     session: int
     credits: list[tuple[int, int]]
+    prefetch: dict[int, int] = {}
 
 
 class DrainSession(msgspec.Struct, frozen=True, array_like=True, tag=72):

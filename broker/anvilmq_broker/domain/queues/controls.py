@@ -10,7 +10,7 @@ from anvilmq_broker.domain import ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.queues import ApplyQueue, QueueControls, QueueSettings, ResetQueue, UpdateQueue
-from anvilmq_broker.domain.queues import dead_letters, retention
+from anvilmq_broker.domain.queues import dead_letters, retention, throttling
 
 DEFAULT: Final = QueueControls()
 
@@ -24,7 +24,9 @@ def update(current: QueueControls, command: UpdateQueue, now_ms: int) -> QueueCo
         return rejections.owned_by_crd(command.queue, current.owner, "edit", "queue")
     changes = {field: getattr(command.settings, field) for field in command.fields}
     updated = _with_settings(current, replace(current.settings, **changes))
-    if rejection := dead_letters.check(command.queue, updated.settings):
+    if rejection := dead_letters.check(command.queue, updated.settings) or dead_letters.check_access(
+        command.queue, current.settings, updated.settings, command.dead_letter_queues
+    ):
         return rejection
     if command.paused is None:
         return updated
@@ -81,5 +83,6 @@ def retention_rules(settings: QueueSettings) -> retention.QueueRules:
 def _with_settings(current: QueueControls, settings: QueueSettings) -> QueueControls:
     if settings.rate_limit == current.settings.rate_limit:
         return replace(current, settings=settings)
-    # A new rate limit starts with all of its tokens.
-    return replace(current, settings=settings, rate_level=0, rate_at_ms=0)
+    # A new token bucket starts full, but a strict limit counts the tokens that were in use.
+    recent = throttling.starts_in_bucket(current) if settings.rate_limit.strict else ()
+    return replace(current, settings=settings, rate_level=0, rate_at_ms=0, recent_starts=current.recent_starts + recent)

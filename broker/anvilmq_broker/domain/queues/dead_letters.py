@@ -1,27 +1,65 @@
-"""Rules for the follow-up job that a queue adds when one of its jobs fails permanently (rule 1.16)."""
+"""Rules for the follow-up job that a queue adds when one of its jobs fails, and for sending it back (rule 1.16)."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
-from anvilmq_broker.domain import ids
+import msgspec
+
+from anvilmq_broker.domain import ids, rejections
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs import policies
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.jobs.view import Body
 from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.common import JobRef, Value
 from anvilmq_broker.domain.messages.queues import QueueSettings
-from anvilmq_broker.domain.state import FinishReason
+from anvilmq_broker.domain.queues import queue_scope
+from anvilmq_broker.domain.state import FinishReason, State
 
-_ID_HEADER: Final = "anvilmq-failed-id"
+MAX_CHAIN: Final = 5
+"""Maximum number of follow-up jobs that one failure can lead to."""
+_HEADER_PREFIX: Final = "anvilmq-failed-"
 
 
-def enabled(settings: QueueSettings) -> bool:
-    """Return whether a queue adds follow-up jobs."""
-    return bool(settings.dead_letter_queue or settings.dead_letter_job)
+class FailedJob(Value, frozen=True):
+    """The job that caused a follow-up job. It is stored, so a new field must come last and have a default.
+
+    Attributes:
+        options: The job without the payload, labels and headers that the follow-up job has.
+        in_flow: Whether the job belonged to a flow, outside which it cannot be added again.
+    """
+
+    ref: JobRef
+    options: NewJob
+    in_flow: bool = False
+
+
+Chain = tuple[FailedJob, ...]
+"""The failures that led to a follow-up job, oldest first. It is empty for one that an earlier release stored."""
+
+encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(Chain).decode
+
+
+def decode(stored: bytes) -> Chain:
+    return _decode(stored) if stored else ()
+
+
+def applies(job: Job, settings: QueueSettings) -> bool:
+    """Return whether the queue adds a follow-up job for a job that has finished in this way."""
+    if job.is_jobless or not (settings.dead_letter_queue or settings.dead_letter_job):
+        return False
+    return job.state is State.FAILED or (settings.dead_letter_expired and job.finish_reason == FinishReason.EXPIRED)
 
 
 def check(queue: str, settings: QueueSettings) -> Rejection | None:
-    """Reject settings whose follow-up job would be a copy of the failed job in the same queue."""
+    """Reject incomplete settings, and those whose follow-up job would be a copy of the failed job in the same queue."""
+    if settings.dead_letter_expired and not (settings.dead_letter_queue or settings.dead_letter_job):
+        field = "config.dead_letter_expired"
+        problem = "has no effect without a dead-letter queue or job; name one, or turn this setting off"
+        return Rejection("INVALID_FIELD", f"{field}: {problem}", field)
     if settings.dead_letter_queue != queue or settings.dead_letter_job:
         return None
     field = "config.dead_letter_queue"
@@ -29,23 +67,73 @@ def check(queue: str, settings: QueueSettings) -> Rejection | None:
     return Rejection("INVALID_FIELD", f"{field}: {problem}", field)
 
 
-def follow_up(failed: Job, body: Body, settings: QueueSettings) -> NewJob | None:
-    """Return the job to add for a failed job. A follow-up job has none, so queues cannot pass a job around forever."""
-    headers = body.headers or {}
-    if _ID_HEADER in headers:
+def check_access(
+    queue: str, before: QueueSettings, after: QueueSettings, allowed: Sequence[str] | None
+) -> Rejection | None:
+    """Reject a change to the jobs that another queue receives, unless the caller may send jobs to that queue."""
+    target = after.dead_letter_queue
+    if target in ("", queue) or _route(before) == _route(after) or queue_scope.allowed(target, allowed):
         return None
+    return rejections.queue_not_authorized(target)
+
+
+def _route(settings: QueueSettings) -> tuple[str, str, bool]:
+    return settings.dead_letter_queue, settings.dead_letter_job, settings.dead_letter_expired
+
+
+def follow_up(failed: Job, body: Body, chain: Chain | None, settings: QueueSettings) -> tuple[NewJob, Chain] | None:
+    """Return the job to add for a failed job, and its chain. `chain` is None unless that is a follow-up job itself.
+
+    A chain never returns to a queue, so queues cannot pass a job around forever.
+    """
+    target, headers = settings.dead_letter_queue or failed.queue, body.headers or {}
+    if chain is not None:
+        visited = {failed.queue, *(earlier.options.queue for earlier in chain)}
+        if not 0 < len(chain) < MAX_CHAIN or target in visited:
+            return None
     failure = {
-        _ID_HEADER: ids.encode(failed.created_ms, failed.number),
-        "anvilmq-failed-queue": failed.queue,
-        "anvilmq-failed-name": failed.name,
-        "anvilmq-failed-reason": FinishReason(failed.finish_reason).name.lower(),
-        "anvilmq-failed-message": failed.finish_message,
+        "id": ids.encode(failed.created_ms, failed.number),
+        "queue": failed.queue,
+        "name": failed.name,
+        "reason": FinishReason(failed.finish_reason).name.lower(),
+        "message": failed.finish_message,
     }
-    return NewJob(
-        settings.dead_letter_queue or failed.queue,
+    job = NewJob(
+        target,
         settings.dead_letter_job or failed.name,
         body.data,
         body.content_type,
-        headers=headers | failure,
+        headers=headers | {_HEADER_PREFIX + name: value for name, value in failure.items()},
         labels=body.labels,
+    )
+    options = NewJob(
+        failed.queue,
+        failed.name,
+        priority=failed.priority,
+        headers={name: value for name, value in headers.items() if name.startswith(_HEADER_PREFIX)},
+        policy=policies.to_patch(failed.policy),
+        group_id=failed.group_id,
+        order_key=failed.order_key if failed.group_id else None,
+        custom_id=failed.custom_id,
+    )
+    return job, (*(chain or ()), FailedJob(failed.ref, options, failed.flow is not None))
+
+
+def failed_ref(letter: Body, chain: Chain) -> JobRef | None:
+    """Return the job that caused a follow-up job."""
+    if chain:
+        return chain[-1].ref
+    decoded = ids.decode((letter.headers or {}).get(f"{_HEADER_PREFIX}id", ""))
+    return JobRef(decoded[1], decoded[0]) if decoded else None
+
+
+def restore(letter: Body, failed: FailedJob) -> NewJob:
+    """Rebuild a failed job from its follow-up job."""
+    headers = {name: value for name, value in (letter.headers or {}).items() if not name.startswith(_HEADER_PREFIX)}
+    return msgspec.structs.replace(
+        failed.options,
+        data=letter.data,
+        content_type=letter.content_type,
+        headers=headers | (failed.options.headers or {}) or None,
+        labels=letter.labels,
     )

@@ -19,6 +19,16 @@ class Window(msgspec.Struct, frozen=True, array_like=True):
     length_ms: int
     starts: tuple[tuple[int, int], ...] = ()
 
+    @property
+    def last_start_ms(self) -> int:
+        """The time of the latest start, or 0 if there is none."""
+        return self.starts[-1][0] if self.starts else 0
+
+    def followed_by(self, other: Window) -> Window:
+        """Add the starts that another window recorded after this one's last."""
+        later = [entry for entry in other.starts if entry[0] > self.last_start_ms]
+        return Window(self.length_ms, (*self.starts, *later))
+
     def count(self, now_ms: int) -> int:
         """Return the number of starts in the window that ends at `now_ms`."""
         return sum(jobs for _, jobs in self._current(now_ms))

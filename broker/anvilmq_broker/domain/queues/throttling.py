@@ -61,11 +61,24 @@ def spend_tokens(controls: QueueControls, starts: int, now_ms: int) -> QueueCont
     return replace(controls, rate_level=level, rate_at_ms=now_ms)
 
 
+def starts_in_bucket(controls: QueueControls) -> tuple[Window, ...]:
+    """Return the tokens that the queue's bucket was missing at its last start, as starts at that time."""
+    if not controls.rate_level:
+        return ()
+    window_ms = controls.settings.rate_limit.window_ms
+    return (Window(window_ms, ((controls.rate_at_ms, -(-controls.rate_level // window_ms)),)),)
+
+
+def is_strict(controls: QueueControls) -> bool:
+    """Return whether the queue or one of its workers has a strict rate limit."""
+    return bool(controls.settings.rate_limit.strict or controls.worker_limits)
+
+
 def reset_worker_limits(controls: QueueControls) -> QueueControls:
     """Forget the recent starts, except those that the queue's own limit needs."""
     own = controls.settings.rate_limit
-    kept = [window for window in controls.recent_starts if own.strict and window.length_ms == own.window_ms]
-    return replace(controls, recent_starts=tuple(kept))
+    kept = [window for _, window in _strict_limits(controls) if own.strict and window.length_ms == own.window_ms]
+    return replace(controls, recent_starts=tuple(kept[:1]))
 
 
 def rewind(controls: QueueControls, back_ms: int) -> QueueControls:
@@ -96,9 +109,11 @@ def _has_bucket(controls: QueueControls) -> bool:
 
 def _strict_limits(controls: QueueControls) -> list[tuple[int, Window]]:
     """Return the maximum and the recent starts of each strict limit."""
+    limits = [limit for limit in (controls.settings.rate_limit, *controls.worker_limits) if limit.strict]
     windows = {window.length_ms: window for window in controls.recent_starts}
-    return [
-        (limit.max, windows.get(limit.window_ms) or Window(limit.window_ms))
-        for limit in (controls.settings.rate_limit, *controls.worker_limits)
-        if limit.strict
-    ]
+    in_use = {length: windows.pop(length, Window(length)) for length in sorted({limit.window_ms for limit in limits})}
+    if windows:
+        # The remaining windows belong to limits that have been replaced, whose starts still count.
+        previous = max(windows.values(), key=lambda window: (window.last_start_ms, window.length_ms))
+        in_use = {length: window.followed_by(previous) for length, window in in_use.items()}
+    return [(limit.max, in_use[limit.window_ms]) for limit in limits]

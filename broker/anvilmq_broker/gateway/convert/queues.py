@@ -46,6 +46,8 @@ def parse_settings(config: pb.QueueConfig) -> tuple[QueueSettings, list[str]]:
     for name, check in (("dead_letter_queue", validate.queue), ("dead_letter_job", validate.name)):
         if config.HasField(name):
             values[name] = (text := getattr(config, name)) and check(text, f"config.{name}")
+    if config.HasField("dead_letter_expired"):
+        values["dead_letter_expired"] = config.dead_letter_expired
     return QueueSettings(**values), list(values)
 
 
@@ -84,6 +86,8 @@ def queue_message(record: QueueRecord) -> pb.Queue:
         revision=controls.revision,
         owner=owner_message(controls.owner) if controls.owner else None,
     )
+    if settings.dead_letter_expired:
+        message.config.dead_letter_expired = True
     if record.totals is not None:
         message.totals.added, message.totals.completed, message.totals.failed = record.totals
     if record.recent is not None:

@@ -83,6 +83,8 @@ def _parse_other_outcome(item: worker_service_pb2.Settlement, outcome: int, ref:
             delay_ms=delay,
             reason=reason,
             uncounted=item.uncounted,
+            # Workers that do not know the field say so only in their reason.
+            no_handler=item.no_handler if item.HasField("no_handler") else "no handler" in reason,
         )
     if outcome == worker_service_pb2.SETTLE_OUTCOME_AWAIT_CHILDREN:
         return Settlement(ref.number, ref.created_ms, ref.token, SettleOutcome.AWAIT_CHILDREN)

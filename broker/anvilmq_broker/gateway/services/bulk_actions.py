@@ -29,7 +29,11 @@ _UNFINISHED: Final = sorted(set(State) - TERMINAL)
 _INACTIVE: Final = sorted(set(State) - {State.ACTIVE})
 
 FilterRequest = (
-    job_pb.RetryJobsRequest | job_pb.PromoteJobsRequest | job_pb.CancelJobsRequest | job_pb.DeleteJobsRequest
+    job_pb.RetryJobsRequest
+    | job_pb.RedriveJobsRequest
+    | job_pb.PromoteJobsRequest
+    | job_pb.CancelJobsRequest
+    | job_pb.DeleteJobsRequest
 )
 QueueRequest = queue_pb.DrainQueueRequest | queue_pb.CleanQueueRequest | queue_pb.ObliterateQueueRequest
 
@@ -46,6 +50,15 @@ async def retry_jobs(context: Context, call: Call, request: job_pb.RetryJobsRequ
     )
     result, page = await _run(context, call, request, command)
     return job_pb.RetryJobsResponse(retried_count=result.changed, **_skip_fields(result), **page)
+
+
+async def redrive_jobs(context: Context, call: Call, request: job_pb.RedriveJobsRequest) -> job_pb.RedriveJobsResponse:
+    """Send back the follow-up jobs that match a filter."""
+    states = _parse_states(request.filter.states or [State.WAITING, State.DELAYED, State.FAILED], _INACTIVE)
+    failed_in = request.failed_in and validate.queue(request.failed_in, "failed_in")
+    command = BulkBatch(BulkAction.REDRIVE, _job_filter(call, request, states), failed_in=failed_in)
+    result, page = await _run(context, call, request, command)
+    return job_pb.RedriveJobsResponse(redriven_count=result.changed, **_skip_fields(result), **page)
 
 
 async def promote_jobs(context: Context, call: Call, request: job_pb.PromoteJobsRequest) -> job_pb.PromoteJobsResponse:

@@ -1,15 +1,16 @@
-"""Handlers for UpdateJob and PromoteJob."""
+"""Handlers for UpdateJob, PromoteJob and RedriveJob."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from anvilmq_broker.domain.messages.admin import EditedJob, PromoteJob, UpdateJob
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.messages.admin import EditedJob, PromoteJob, RedriveJob, RedrivenJob, UpdateJob
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.auth import access
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.convert.common import JSON
+from anvilmq_broker.gateway.convert.common import JSON, proto_enum
 from anvilmq_broker.gateway.convert.jobs import job_message
 from anvilmq_broker.gateway.errors import invalid, payload_too_large
 from anvilmq_broker.gateway.services.jobs import find_ref
@@ -41,6 +42,13 @@ async def promote_job(context: Context, call: Call, request: pb.PromoteJobReques
     """Make a delayed job due now."""
     await context.submit(PromoteJob(await find_ref(context, call, request.job_id)), Done)
     return pb.PromoteJobResponse(state=types_pb2.JOB_STATE_WAITING)
+
+
+async def redrive_job(context: Context, call: Call, request: pb.RedriveJobRequest) -> pb.RedriveJobResponse:
+    """Send a follow-up job back to the queue in which its cause failed."""
+    job = await context.submit(RedriveJob(await find_ref(context, call, request.job_id), call.allowed), RedrivenJob)
+    job_id = ids.encode(job.ref.created_ms, job.ref.number)
+    return pb.RedriveJobResponse(job_id=job_id, queue=job.queue, state=proto_enum(job.state))
 
 
 def _validate_values(request: pb.UpdateJobRequest, bounds: limits.Limits) -> None:

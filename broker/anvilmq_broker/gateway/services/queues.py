@@ -34,6 +34,8 @@ from anvilmq_broker.gateway.services import groups
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 
 _MINUTE_MS: Final = 60_000
+_SEND_JOBS: Final = access.ADD + access.ADMIN
+_READ_PAYLOADS: Final = access.READ + access.WORK
 
 
 async def list_queues(context: Context, call: Call, request: pb.ListQueuesRequest) -> pb.ListQueuesResponse:
@@ -65,8 +67,16 @@ async def update_queue(context: Context, call: Call, request: pb.UpdateQueueRequ
         paused=request.config.paused if request.config.HasField("paused") else None,
         if_revision=validate.number(request.if_revision, "if_revision", 0, limits.MAX_INTEGER),
     )
-    _authorize_dead_letters(call, command)
-    result = await context.submit(command, QueueChanged)
+    _authorize_dead_letters(call, command.queue, command.settings.dead_letter_queue)
+    # The request may change only the job's name, so the engine checks the queue that results.
+    may_read = call.caller.allows(_READ_PAYLOADS, command.queue)
+    command = replace(command, dead_letter_queues=call.caller.patterns(_SEND_JOBS) if may_read else [])
+    try:
+        result = await context.submit(command, QueueChanged)
+    except Rejected as error:
+        if error.rejection.reason == "SCOPE_MISSING":
+            _authorize_dead_letters(call, command.queue, (error.rejection.metadata or {})["queue"])
+        raise
     return pb.UpdateQueueResponse(queue=await _changed_queue(context, command.queue, result))
 
 
@@ -76,7 +86,7 @@ async def apply_queue(context: Context, call: Call, request: pb.ApplyQueueReques
     settings, _ = parse_settings(request.config)
     owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
     command = ApplyQueue(name, settings, request.config.paused, owner, request.adopt, request.dry_run)
-    _authorize_dead_letters(call, command)
+    _authorize_dead_letters(call, name, settings.dead_letter_queue)
     result = await context.submit(command, QueueChanged)
     return pb.ApplyQueueResponse(queue=await _changed_queue(context, name, result), outcome=proto_enum(result.outcome))
 
@@ -146,11 +156,11 @@ async def _find(context: Context, name: str) -> QueueRecord:
     return (await context.query(GetQueue(name), QueuePage)).queues[0]
 
 
-def _authorize_dead_letters(call: Call, command: UpdateQueue | ApplyQueue) -> None:
+def _authorize_dead_letters(call: Call, queue: str, target: str) -> None:
     """Require the right to add jobs to a dead-letter queue, and to see the payloads that it will receive."""
-    if (target := command.settings.dead_letter_queue) not in ("", command.queue):
-        call.caller.require(access.ADD + access.ADMIN, target)
-        call.caller.require(access.READ + access.WORK, command.queue)
+    if target not in ("", queue):
+        call.caller.require(_SEND_JOBS, target)
+        call.caller.require(_READ_PAYLOADS, queue)
 
 
 async def _changed_queue(context: Context, name: str, result: QueueChanged) -> pb.Queue:

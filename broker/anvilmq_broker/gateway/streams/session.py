@@ -297,13 +297,13 @@ class Session:
         except Exception as error:  # noqa: BLE001  # run() re-raises it, and the gateway logs it.
             self.end(error)
 
-    def _credit(self, credits: Iterable[pb.Credit]) -> None:
+    def _credit(self, credits: Sequence[pb.Credit]) -> None:
         grants: list[tuple[int, int]] = []
         for index, credit in enumerate(credits):
             if credit.pool not in self._pools:
                 raise invalid(f"credits[{index}].pool", f"the session has no pool {credit.pool}")
             grants.append((credit.pool, validate.number(credit.jobs, f"credits[{index}].jobs", 0, limits.MAX_CREDIT)))
-        self._attach(AddCredit(self._number, grants))
+        self._attach(AddCredit(self._number, grants, {one.pool: one.prefetch for one in credits if one.prefetch}))
 
     def _report(self, frame: pb.WorkRequest) -> None:
         for message in frame.progress:

@@ -43,6 +43,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         "jobs": jobs,
         "attempts": attempts,
         "job_logs": logs,
+        "follow_ups": sorted(records.chains_of(db, [number for number, _ in db.run("export_jobs")]).items()),
         "checkpoints": db.run("export_checkpoints"),
         "receipts": sorted(_receipt(cache, *row) for row in db.run("export_receipts")),
         "dedup": db.run("export_reservations"),

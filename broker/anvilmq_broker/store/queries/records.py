@@ -11,6 +11,7 @@ from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.jobs import AttemptRecord, JobRecord
+from anvilmq_broker.domain.queues import dead_letters
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.rows import job_rows
@@ -40,6 +41,11 @@ def body_of(db: Database, job: Job) -> view.Body:
 def bodies_of(db: Database, numbers: list[int]) -> dict[int, view.Body]:
     """Like `body_of`, for several jobs with one statement."""
     return {row[0]: _to_body(row) for row in db.run_each("get_bodies", numbers)}
+
+
+def chains_of(db: Database, numbers: list[int]) -> dict[int, dead_letters.Chain]:
+    """Return the failures that led to each of these jobs that is a follow-up job."""
+    return {number: dead_letters.decode(stored) for number, stored in db.run_each("get_failed_jobs", numbers)}
 
 
 def _to_body(row: Row) -> view.Body:

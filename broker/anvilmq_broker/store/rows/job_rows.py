@@ -274,8 +274,12 @@ class DeliveryRow(msgspec.Struct, gc=False):
     group_id: str | None
     order_key: int | None
     custom_id: str | None
+    expires_at: int | None
     size: int
     data: bytes | None
+
+    def has_expired(self, now_ms: int) -> bool:
+        return lifecycle.has_expired(self.starts, self.expires_at or 0, now_ms)
 
     def to_delivery(self, token: str, queue: str, node: Node | None) -> Delivery:
         assert self.data is not None

@@ -23,13 +23,13 @@ def load_all(db: Database) -> Iterator[tuple[int, str, QueueControls]]:
         queue_id, name, revision, max_active, rate_max, rate_window_ms, group_concurrency, group_rate_max,
         group_rate_window_ms, on_group_failure, ordering_delay_ms, defaults, max_completed, max_failed, max_jobs,
         paused_at, pause_reason, declared_pause_at, rate_level, rate_at, limited_until, owner, obliterated,
-        dead_letter_queue, dead_letter_job, rate_strict, recent_starts,
+        dead_letter_queue, dead_letter_job, rate_strict, recent_starts, dead_letter_expired,
     ) in db.run("all_queues"):  # fmt: skip
         settings = QueueSettings(
             max_active, RateLimit(rate_max, rate_window_ms, bool(rate_strict)), group_concurrency,
             RateLimit(group_rate_max, group_rate_window_ms), on_group_failure, ordering_delay_ms,
             unpack_policy_patch(defaults) if defaults else PolicyPatch(), max_completed, max_failed, max_jobs,
-            dead_letter_queue, dead_letter_job,
+            dead_letter_queue, dead_letter_job, bool(dead_letter_expired),
         )  # fmt: skip
         controls = QueueControls(
             settings, revision, decode_owner(owner) if owner else None, paused_at, pause_reason or "",
@@ -51,6 +51,7 @@ def save(db: Database, queue_id: int, controls: QueueControls) -> None:
         controls.rate_level, controls.rate_at_ms, controls.limited_until_ms,
         encode(controls.owner) if controls.owner else None, int(controls.obliterated),
         settings.dead_letter_queue, settings.dead_letter_job, int(rate.strict), _pack_starts(controls),
+        int(settings.dead_letter_expired),
     )  # fmt: skip
 
 

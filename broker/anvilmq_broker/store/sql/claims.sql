@@ -82,3 +82,9 @@ UPDATE jobs SET
     timeout_at = :timeout_at, traits = :traits
 FROM rows
 WHERE jobs.id = :id;
+
+-- name: postpone_jobs
+-- Move queued jobs to a later time in the ready queue.
+-- params: ready_at int
+-- each: id int
+UPDATE jobs SET ready_at = :ready_at WHERE id IN (SELECT :id FROM rows) AND ready_seq IS NOT NULL;

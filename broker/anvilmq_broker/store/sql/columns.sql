@@ -11,7 +11,8 @@ j.id, j.created_ms, j.queue_id, j.name, j.state, DUE_AT, j.finished_at, j.finish
 -- define: LAST_ERROR
 -- Why an attempt did not succeed, or NULL if its handler chose to continue later. 2 to 5 are attempt outcomes.
 CASE
-    WHEN a.outcome = 2 OR (a.outcome = 5 AND a.error_message LIKE '%no handler%') THEN substr(
+    WHEN a.outcome = 5 AND a.error_type = 'NoHandler' THEN coalesce(a.error_message, 'the worker has no handler for this job')
+    WHEN a.outcome = 2 THEN substr(
         coalesce(a.error_type, '') || CASE WHEN a.error_type <> '' AND a.error_message <> '' THEN ': ' ELSE '' END
         || coalesce(a.error_message, ''), 1, 1000
     )
@@ -46,7 +47,7 @@ id, IS_NEEDED, queue_id, state, prune_at, CASE WHEN custom_id IS NULL AND keep_c
 -- The fields of job_rows.DeliveryRow, except for the payload, which comes last.
 j.id, j.created_ms, j.name, j.state, j.attempt, j.max_attempts, j.lease_ms, j.attempt_timeout_ms, j.starts, j.stalled,
     b.content_type, b.headers, b.labels, b.idempotency_key, p.progress, j.run_at, j.scheduler, j.tick_ms, j.traits,
-    j.priority, j.group_id, j.order_key, j.custom_id, length(b.data)
+    j.priority, j.group_id, j.order_key, j.custom_id, j.expires_at, length(b.data)
 
 -- define: DUE_AT
 -- When a job is due, including its queue's ordering delay. This matches `groups.due_at`.

@@ -111,6 +111,9 @@ spec:
                     description: Name of the follow-up job. Defaults to the failed job's name.
                     minLength: 1
                     maxLength: 128
+                  expired:
+                    type: boolean
+                    description: Also add a follow-up job when a job expires before it starts. Requires queue or job.
               rateLimit:
                 type: object
                 description: Maximum rate at which jobs start across all workers. Defaults to no limit.

@@ -208,6 +208,34 @@ async def retry(
     return await _run_action(cli, action, job_ids, flags, ask=not yes, dry_run=dry_run)
 
 
+async def redrive(
+    cli: Cli,
+    job_ids: Annotated[list[str] | None, argument("ID", "IDs of the dead letters to send back.")] = None,
+    *,
+    failed_in: Annotated[
+        str | None, option("--failed-in QUEUE", "With filters, send back only the jobs that failed in this queue.")
+    ] = None,
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    **flags: Unpack[FilterFlags],
+) -> int:
+    """Send dead letters back to the queues in which they failed, by ID or by filter.
+
+    Each job runs again with its original options and all of its attempts, and its dead letter is deleted. Filters
+    match waiting, delayed and failed dead letters unless you set --state, and the command asks for confirmation. The
+    exit code is 4 if any job is skipped.
+
+    \b
+    anvilmq job redrive --queue failures --failed-in payments
+    """
+    from anvilmq.cli.operations import job_actions
+
+    _require_ids_or_filters(job_ids, flags, "redrive")
+    if failed_in is not None and (job_ids or not failed_in):
+        raise exits.UsageError("--failed-in", "must name a queue, and cannot be combined with IDs")
+    return await _run_action(cli, job_actions.redrive(failed_in or ""), job_ids, flags, ask=not yes, dry_run=dry_run)
+
+
 async def promote(
     cli: Cli,
     job_ids: Annotated[list[str] | None, argument("ID", "IDs of the jobs to promote.")] = None,

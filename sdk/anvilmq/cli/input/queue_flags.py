@@ -78,6 +78,13 @@ class _SettingFlags(TypedDict):
             "Add a follow-up job with this name whenever a job fails permanently. Use an empty value to unset it.",
         ),
     ]
+    dead_letter_expired: Annotated[
+        bool | None,
+        option(
+            "--dead-letter-expired/--no-dead-letter-expired",
+            "Also add a follow-up job when a job expires before it starts.",
+        ),
+    ]
 
 
 class QueueFlags(_SettingFlags, PolicyFlags):
@@ -97,6 +104,8 @@ def to_config(flags: QueueFlags, current_defaults: JobPolicy | None = None) -> Q
     from anvilmq_proto.v1.types_pb2 import JobSpec
 
     values = {name: value for name, value in flags.items() if value is not None and value is not False}
+    if flags["dead_letter_expired"] is False:
+        values["dead_letter_expired"] = False
     if not values:
         raise UsageError("", "no settings were given; use an option such as --max-active or --rate-limit")
     values.pop("clear_defaults", None)

@@ -1,4 +1,4 @@
-"""Cancels, retries, promotes or deletes jobs by ID or by filter.
+"""Cancels, retries, redrives, promotes or deletes jobs by ID or by filter.
 
 The broker normally applies a filter itself. The CLI lists the jobs and processes them one by one only if it must print
 their IDs, if the broker is too old, or if the token may cancel individual jobs but lacks the admin scope.
@@ -30,6 +30,8 @@ from anvilmq_proto.v1.job_service_pb2 import (
     ListJobsRequest,
     PromoteJobRequest,
     PromoteJobsRequest,
+    RedriveJobRequest,
+    RedriveJobsRequest,
     RetryJobRequest,
     RetryJobsRequest,
 )
@@ -98,6 +100,18 @@ def retry(*, reset_attempts: bool, restart: bool = False) -> Action:
     return Action("retry", outcomes, (types.JOB_STATE_FAILED,), act, request, children_first=True)
 
 
+def redrive(failed_in: str) -> Action:
+    """Return the action that sends dead letters back."""
+
+    async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+        await admin.redrive_job(RedriveJobRequest(job_id=job_id))
+        return "redriven", 1
+
+    outcomes = {"redriven": "sent back", SKIPPED: "skipped"}
+    states = (types.JOB_STATE_WAITING, types.JOB_STATE_DELAYED, types.JOB_STATE_FAILED)
+    return Action("redrive", outcomes, states, act, partial(RedriveJobsRequest, failed_in=failed_in))
+
+
 def promote() -> Action:
     """Return the action that makes delayed jobs due now."""
 
@@ -161,6 +175,9 @@ class ActionRunner:
 
     async def _count_on_broker(self, request: FilterRequest) -> int | None:
         """Return the number of matches, or None if the jobs must be processed one by one."""
+        if isinstance(request, RedriveJobsRequest) and request.failed_in:
+            # A job list cannot be filtered by this field.
+            return await count_matches(self._cli, self._admin, request)
         # DeleteJobs rejects a filter for active jobs without `force`, whereas this command reports them as skipped.
         skips_active = isinstance(request, DeleteJobsRequest) and not request.force
         if self._cli.printer.format is Format.NAME or (
@@ -209,7 +226,7 @@ class ActionRunner:
             if report_all:
                 self._cli.terminal.error(f"error: {describe_error(error)}")
             return
-        except errors.FailedPrecondition as error:
+        except (errors.FailedPrecondition, errors.AlreadyExists, errors.QueueFull) as error:
             self._report.counts[SKIPPED] += 1
             # A filter can match thousands of jobs, so report each reason only once.
             if report_all or error.reason not in self._reported_reasons:

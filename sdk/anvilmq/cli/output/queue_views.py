@@ -105,6 +105,7 @@ def _details(queue: pb.Queue, now_ms: int) -> list[tuple[str, str]]:
         ("Max failed", str(config.max_failed or "")),
         ("Dead-letter queue", config.dead_letter_queue),
         ("Dead-letter job", config.dead_letter_job),
+        ("Dead-letter expired", "yes" if config.dead_letter_expired else ""),
         ("Group concurrency", str(config.group_concurrency)),
         ("Group rate limit", _rate(config.group_rate_limit)),
         ("On group failure", proto_values.enum_label(pb.GroupFailurePolicy, config.on_group_failure)),

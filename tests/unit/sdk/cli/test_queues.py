@@ -7,7 +7,7 @@ name: mail
 paused: true
 maxActive: 1
 maxJobs: 2
-deadLetter: {queue: dead, job: report}
+deadLetter: {queue: dead, job: report, expired: true}
 rateLimit: {max: 3, windowSeconds: 60}
 groups: {concurrency: 4, rateLimit: {max: 5, windowSeconds: 1}, onFailure: Halt, orderingDelayMilliseconds: 250}
 jobDefaults: {maxAttempts: 6, maxStarts: 7, receiptTTLSeconds: 8, backoff: {type: Fixed, delaySeconds: 9}}
@@ -17,6 +17,7 @@ FLAGS = """
 --max-active 1 --max-jobs 2 --rate-limit 3/m --group-concurrency 4 --group-rate-limit 5/s --on-group-failure halt
 --ordering-delay 250ms --max-attempts 6 --max-starts 7 --receipt-ttl 8s --backoff fixed:9s --retain-completed 10s
 --retain-failed 0 --max-completed 0 --max-failed 11 --dead-letter-queue dead --dead-letter-job report
+--dead-letter-expired
 """
 
 

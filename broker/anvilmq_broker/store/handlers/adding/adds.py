@@ -11,7 +11,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain.errors import Constraint, Rejection
 from anvilmq_broker.domain.jobs import policies
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, Earlier, NewJob
@@ -44,6 +45,46 @@ def add_jobs(tx: Transaction, group: list[AddJobs]) -> list[Applied]:
         batches = list(run)
         results += _add_batches(tx, batches) if deduplicates else batch_writer.add_jobs(tx, batches)
     return results
+
+
+def add_in_sequence(tx: Transaction, command: AddJobs) -> Applied:
+    """Write a batch that violated a constraint one job at a time, so that it has the outcome of separate adds.
+
+    An item can then reuse the custom ID of a job that an earlier item replaced.
+    """
+    run = partial(_add_items, tx, command)
+    result = tx.undo_if_rejected(run) if command.atomic else run()
+    return Applied(result, []) if isinstance(result, Rejection) else result
+
+
+def _add_items(tx: Transaction, command: AddJobs) -> Applied | Rejection:
+    first, states = tx.staged.next_number, b""
+    earlier: list[Earlier] = []
+    rejected: list[Rejection] = []
+    replaced: dict[int, JobRef] = {}
+    effects: list[Effect] = []
+    for index, new in enumerate(command.jobs):
+        item = AddJobs([new])
+        try:
+            outcome, more = tx.attempt(partial(_add_batches, tx, [item]))[0]
+        except Constraint as error:
+            outcome, more = rejections.constraint_violated(error.name), []
+        if isinstance(outcome, Rejection):
+            rejected.append(replace(outcome, index=index))
+            if command.atomic:
+                return rejected[0]
+            continue
+        assert isinstance(outcome, AddedJobs)
+        earlier += [replace(entry, index=index) for entry in outcome.earlier]
+        if outcome.replaced:
+            replaced[index] = outcome.replaced[0]
+        states += outcome.states
+        effects += more
+    assert tx.staged.next_number == first + len(states), "the jobs of a batch have consecutive numbers"
+    response = AddedJobs(first, tx.now_ms, earlier, rejected, replaced=replaced or None)
+    if command.producer_id:
+        batch_writer.store_response(tx, command.producer_id, command.seq, response)
+    return Applied(replace(response, states=states), effects)
 
 
 class _Snapshot:

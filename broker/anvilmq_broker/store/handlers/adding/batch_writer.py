@@ -91,18 +91,7 @@ class AddJobsWriter(JobWriter):
                 matched_by=entry.matched_by,
             )  # fmt: skip
         for name, (seq, response) in self._new_responses.items():
-            self._store_response(name, seq, response)
-
-    def _store_response(self, producer: str, seq: int, response: AddedJobs) -> None:
-        staged, stored = self._tx.staged, Response(seq, _pack_response(response), self._tx.now_ms)
-        if response.earlier or response.rejected or response.replaced:
-            # Such a response can be large, so it is not cached, and a retry must find it in its table.
-            bookkeeping.put_producers(self._tx.db, {producer: stored})
-            staged.responses.pop(producer, None)
-            staged.producers[producer] = None
-            staged.must_fold |= producer in self._tx.cache.unfolded.producers
-        else:
-            staged.producers[producer], staged.responses[producer] = (seq, response), stored
+            store_response(self._tx, name, seq, response)
 
     def _replayed_response(self, command: AddJobs) -> AddedJobs | Rejection | None:
         producer = command.producer_id
@@ -188,6 +177,19 @@ class AddJobsWriter(JobWriter):
         effects += [
             protocol.Added(queue, created[queue], duplicates.get(queue, 0)) for queue in {**created, **duplicates}
         ]
+
+
+def store_response(tx: Transaction, producer: str, seq: int, response: AddedJobs) -> None:
+    """Store a producer's latest response, so that a retry of the request adds nothing."""
+    staged, stored = tx.staged, Response(seq, _pack_response(response), tx.now_ms)
+    if response.earlier or response.rejected or response.replaced:
+        # Such a response can be large, so it is not cached, and a retry must find it in its table.
+        bookkeeping.put_producers(tx.db, {producer: stored})
+        staged.responses.pop(producer, None)
+        staged.producers[producer] = None
+        staged.must_fold |= producer in tx.cache.unfolded.producers
+    else:
+        staged.producers[producer], staged.responses[producer] = (seq, response), stored
 
 
 def _with_state(entry: Earlier, first: int, states: bytes) -> Earlier:

@@ -6,13 +6,13 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.jobs import creation, execution, policies
+from anvilmq_broker.domain.jobs import creation, execution, lifecycle, policies
 from anvilmq_broker.domain.jobs.job import FlowPosition, Job, Origin
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.attempts import ErrorInfo
 from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.flows import NewNode
-from anvilmq_broker.domain.queues import limits, receipt
+from anvilmq_broker.domain.queues import dead_letters, limits, receipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.protocol import Row
@@ -88,11 +88,14 @@ class JobWriter:
 
     def add_follow_ups(self) -> list[Effect]:
         """Write the staged follow-up jobs. Size limits do not apply, because a failure cannot be rejected."""
-        jobs, self._tx.staged.follow_ups = self._tx.staged.follow_ups, []
+        staged, first = self._tx.staged, self._tx.staged.next_number
+        jobs, chains = [new for new, _ in staged.follow_ups], [chain for _, chain in staged.follow_ups]
+        staged.follow_ups = []
         effects: list[Effect] = [protocol.Added(new.queue, 1, source="dead_letter") for new in jobs]
         self._take_slot = protocol.no_slot
         self._create(jobs, effects)
         self.flush()
+        self._tx.db.run_rows("set_failed_jobs", list(enumerate(map(dead_letters.encode, chains), first)))
         return effects
 
     def prefetch_receipts(self, new_jobs: list[NewJob]) -> None:
@@ -219,6 +222,8 @@ class JobWriter:
                 )
                 job, queue = shape.job, shape.queue
                 ready_at, is_due = job.ready_at_ms, job.state is State.WAITING
+                if job.expires_at_ms and lifecycle.has_expired(job.starts, job.expires_at_ms, tx.now_ms):
+                    is_due = False
                 # Call can_start_directly even for a delayed job. It loads the queue's next ready time if necessary,
                 # which must happen before any rows are buffered for that queue.
                 may_start = ready_at is not None and tx.can_start_directly(queue) and is_due

@@ -59,10 +59,10 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
     effects += retention_counts.check(
         tx, [(job.number, job.queue, job.state, job.policy.retention(job.state).count) for job in finished]
     )
-    if not copied and (failed := [job for job in finished if job.state is State.FAILED]):
-        if grouped := [job for job in failed if job.group_id]:
+    if not copied and (unsuccessful := [job for job in finished if job.state is not State.COMPLETED]):
+        if grouped := [job for job in unsuccessful if job.group_id and job.state is State.FAILED]:
             gate.record_failures(tx, grouped)
-        _stage_follow_ups(tx, failed)
+        _stage_follow_ups(tx, unsuccessful)
     return effects
 
 
@@ -88,10 +88,11 @@ def note_finished_steps(tx: Transaction, jobs: Sequence[Job]) -> None:
 def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
     """Prepare follow-up jobs. They are added after the handler, which may be numbering new jobs of its own."""
     settings = {job.queue: tx.controls(tx.get_or_create_queue(job.queue)).settings for job in failed}
-    if followed := [job for job in failed if dead_letters.enabled(settings[job.queue]) and not job.is_jobless]:
-        bodies = records.bodies_of(tx.db, [job.number for job in followed])
-        new_jobs = (dead_letters.follow_up(job, bodies[job.number], settings[job.queue]) for job in followed)
-        tx.staged.follow_ups += filter(None, new_jobs)
+    if followed := {job.number: job for job in failed if dead_letters.applies(job, settings[job.queue])}:
+        bodies, chains = records.bodies_of(tx.db, list(followed)), records.chains_of(tx.db, list(followed))
+        for number, job in followed.items():
+            if follow_up := dead_letters.follow_up(job, bodies[number], chains.get(number), settings[job.queue]):
+                tx.staged.follow_ups.append(follow_up)
 
 
 def _update_derived_state(tx: Transaction, change: Change) -> None:

@@ -40,6 +40,7 @@ def find(tx: Transaction, queue: Queue, heads: list[DeliveryRow], limit: int) ->
 
 def _startable(group: Group, rows: list[DeliveryRow], priority: int, now_ms: int) -> list[DeliveryRow]:
     def can_start(row: DeliveryRow) -> bool:
-        return row.priority == priority and group.due_at(row.run_at, row.order_key or 0) <= now_ms
+        is_due = group.due_at(row.run_at, row.order_key or 0) <= now_ms
+        return row.priority == priority and is_due and not row.has_expired(now_ms)
 
     return list(takewhile(can_start, rows))

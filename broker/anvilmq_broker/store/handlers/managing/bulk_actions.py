@@ -12,12 +12,13 @@ from anvilmq_broker.domain import ids, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import step_rules
 from anvilmq_broker.domain.jobs.job import Job
-from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor, BulkResult
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor, BulkResult, RedriveJob
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.common import removals, reservations, subtrees
 from anvilmq_broker.store.handlers.common.subtrees import Subtrees
 from anvilmq_broker.store.handlers.durable import suspensions
-from anvilmq_broker.store.handlers.managing import bulk_selection, cancellations, edits, obliteration, retries
+from anvilmq_broker.store.handlers.managing import bulk_selection, cancellations, edits, obliteration, redrives, retries
 from anvilmq_broker.store.handlers.managing.bulk_selection import MAX_JOBS, Selection
 from anvilmq_broker.store.handlers.managing.graph_retries import StoredGraph
 from anvilmq_broker.store.protocol import BLOCKED, Applied, Effect, administered
@@ -101,6 +102,19 @@ def _retry_graph(tx: Transaction, command: BulkBatch, selection: Selection, jobs
     if isinstance(result, Rejection):
         return Applied(BulkResult(skipped=len(own), skip_reasons={result.reason: result.message}, next=cursor), [])
     return Applied(BulkResult(result[0], next=cursor), result[1])
+
+
+def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
+    results = [
+        redrives.redrive_job(tx, RedriveJob(JobRef(job.number, job.created_ms), command.filter.allowed))
+        for job in selection.matches
+    ]
+    skipped = [outcome for outcome, _ in results if isinstance(outcome, Rejection)]
+    if BLOCKED in skipped:
+        return Applied(BLOCKED, [])
+    reasons = {rejection.reason: rejection.message for rejection in skipped}
+    result = BulkResult(len(results) - len(skipped), skipped=len(skipped), skip_reasons=reasons, next=selection.next)
+    return Applied(result, [effect for _, effects in results for effect in effects])
 
 
 def _promote(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
@@ -196,6 +210,7 @@ def _result(changed: int, trees: Subtrees, rejected: Mapping[int, Rejection], cu
 
 _ACTIONS: Final[Mapping[BulkAction, Callable[[Transaction, BulkBatch, Selection], Applied]]] = {
     BulkAction.RETRY: _retry,
+    BulkAction.REDRIVE: _redrive,
     BulkAction.PROMOTE: _promote,
     BulkAction.CANCEL: _cancel,
     BulkAction.DELETE: _delete,

@@ -11,12 +11,14 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor
 from anvilmq_broker.domain.messages.jobs import ListJobs
 from anvilmq_broker.store.handlers.common import subtrees
-from anvilmq_broker.store.queries import job_scans
+from anvilmq_broker.store.queries import job_scans, records
 from anvilmq_broker.store.queries.job_scans import Candidate
 from anvilmq_broker.store.transaction import Transaction
 
 MAX_JOBS: Final = 250
 """Maximum number of matching jobs to change in one transaction."""
+MAX_REDRIVEN: Final = 25
+"""The same for dead letters, which are sent back one at a time."""
 MAX_SCANNED: Final = 2_000
 """Maximum number of jobs to examine in one transaction."""
 
@@ -47,6 +49,18 @@ class Selection(NamedTuple):
 
 def select(tx: Transaction, command: BulkBatch, limit: int) -> Selection:
     """Find up to `limit` matching jobs after the command's cursor."""
+    if command.action is not BulkAction.REDRIVE:
+        return _scan(tx, command, limit)
+    selection = _scan(tx, command, limit if command.dry_run else min(limit, MAX_REDRIVEN))
+    follow_ups = records.chains_of(tx.db, [job.number for job in selection.matches]) if selection.matches else {}
+    if command.failed_in:
+        follow_ups = {
+            n: chain for n, chain in follow_ups.items() if chain and chain[-1].options.queue == command.failed_in
+        }
+    return selection._replace(matches=[job for job in selection.matches if job.number in follow_ups])
+
+
+def _scan(tx: Transaction, command: BulkBatch, limit: int) -> Selection:
     start = command.cursor or BulkCursor(0, tx.cache.next_number - 1, tx.now_ms)
     query = ListJobs(command.filter, limit, start.after, oldest_first=True)
     selected: list[Candidate] = []

@@ -29,6 +29,7 @@ MAX_CLAIMED_BYTES: Final = 8 << 20
 """Payload budget per batch. Once it is spent, each further claim starts only one job."""
 _PAGE_SIZE: Final = 256
 """Rows fetched per statement. With inline payloads of up to 32 KiB, a page fits in the payload budget."""
+_EXPIRED_DELAY_MS: Final = 1_000
 
 
 def claim(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[protocol.Started]:
@@ -46,7 +47,7 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
     Slots remain unused if no more jobs are ready or the payload budget is spent.
     """
     started: list[protocol.Started] = []
-    earliest, above, now = NEVER, BEFORE_FIRST_PRIORITY, tx.now_ms
+    earliest, above, now, skipped = NEVER, BEFORE_FIRST_PRIORITY, tx.now_ms, 0
     size = min(tx.claimed_bytes, MAX_CLAIMED_BYTES - 1)
     if tx.staged.touched_groups:
         gate.refresh(tx)
@@ -54,7 +55,7 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
         return started
     may_have_followers = skip_suspects = False
     tx.only_suspects_ready.discard(queue.name)
-    while len(started) < len(slots) and size < MAX_CLAIMED_BYTES:
+    while len(started) < len(slots) and size < MAX_CLAIMED_BYTES and skipped < _PAGE_SIZE:
         free = slots[len(started) : len(started) + _PAGE_SIZE]
         heads = (suspects.heads_without_suspects if skip_suspects else _heads)(tx, queue, above, len(free))
         if tx.staged.deferred.by_id and (early := gate.postpone_early_heads(tx, queue, heads)):
@@ -69,9 +70,12 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
                 # The jobs are spread over several priorities, so read the remaining ones together.
                 heads += ready_queue.load(tx.db, _independent_jobs(tx, queue, above, len(free))[len(heads) :])
                 is_full = len(heads) == len(free)
-            resumption.count_sizes(tx, heads)
-            sizes = list(accumulate([head.size for head in heads], initial=size))
-            heads = heads[: bisect_left(sizes, MAX_CLAIMED_BYTES)]
+            if expired := [head.number for head in heads if head.expires_at and head.has_expired(now)]:
+                # Their timers have yet to fire, and will cancel them before they come up again.
+                tx.db.run_each("postpone_jobs", expired, now + _EXPIRED_DELAY_MS)
+                skipped += len(expired)
+                continue
+            heads, sizes = _within_budget(tx, heads, size)
             if any(head.stalled for head in heads):
                 count, free = suspects.assign(tx, heads, slots[len(started) :])
                 slots = [*slots[: len(started)], *free]
@@ -96,10 +100,7 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
             # ready time among those skipped.
             due, later = ready_queue.find_next_due(tx.db, queue.id, first.priority, now)
             earliest = min(earliest, first.ready_at, later)
-            if due is None:
-                first = None
-            else:
-                above = due - 1
+            first, above = (None, above) if due is None else (first, due - 1)
         if first is None:
             tx.set_next_ready_at(queue, earliest)
             if skip_suspects:
@@ -107,6 +108,13 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
             return started
     tx.set_next_ready_at(queue, UNKNOWN)
     return started
+
+
+def _within_budget(tx: Transaction, heads: list[DeliveryRow], size: int) -> tuple[list[DeliveryRow], list[int]]:
+    """Return the jobs that fit in the payload budget, and the running total of bytes before each and after the last."""
+    resumption.count_sizes(tx, heads)
+    sizes = list(accumulate([head.size for head in heads], initial=size))
+    return heads[: bisect_left(sizes, MAX_CLAIMED_BYTES)], sizes
 
 
 def _heads(tx: Transaction, queue: Queue, above: int, limit: int) -> list[DeliveryRow]:

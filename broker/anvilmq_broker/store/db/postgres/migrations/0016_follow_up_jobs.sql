@@ -1,0 +1,9 @@
+ALTER TABLE queues ADD COLUMN dead_letter_expired bigint NOT NULL DEFAULT 0;
+-- next
+-- The job whose failure caused this follow-up job. It is empty if only the follow-up job's headers describe that job.
+ALTER TABLE job_bodies ADD COLUMN failed_job bytea;
+-- next
+UPDATE job_bodies SET failed_job = CAST('' AS bytea) WHERE position(CAST('anvilmq-failed-id' AS bytea) IN headers) > 0;
+-- next
+-- Outcome 5 is a release.
+UPDATE attempts SET error_type = 'NoHandler' WHERE outcome = 5 AND position('no handler' IN error_message) > 0;

@@ -1,0 +1,86 @@
+"""Sends dead letters back to the queues in which they failed (rule 1.22)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.jobs.view import Body
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs
+from anvilmq_broker.domain.messages.admin import RedriveJob, RedrivenJob, UpdateJob
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
+from anvilmq_broker.domain.queues import dead_letters, queue_scope
+from anvilmq_broker.domain.queues.dead_letters import Chain
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.store.handlers.adding import adds
+from anvilmq_broker.store.handlers.common import removals
+from anvilmq_broker.store.handlers.managing import edits, retries
+from anvilmq_broker.store.protocol import BLOCKED, Applied, Effect, administered
+from anvilmq_broker.store.queries import records
+from anvilmq_broker.store.transaction import Transaction
+
+
+def redrive_job(tx: Transaction, command: RedriveJob) -> Applied:
+    """Return one follow-up job to its queue, or change nothing."""
+    if tx.staged.deferred.inserts:
+        # The jobs that a bulk add has yet to insert may have reserved the custom ID or the group.
+        return Applied(BLOCKED, [])
+    letter = tx.load(command.ref)
+    if letter is None:
+        return Applied(rejections.job_not_found(command.ref), [])
+    chain = records.chains_of(tx.db, [letter.number]).get(letter.number)
+    if chain is None:
+        return Applied(rejections.cannot_redrive(letter, "is not a follow-up job; retry the failed job instead"), [])
+    result = tx.undo_if_rejected(partial(_redrive, tx, letter, chain, command.allowed))
+    return Applied(result, []) if isinstance(result, Rejection) else result
+
+
+def _redrive(tx: Transaction, letter: Job, chain: Chain, allowed: list[str] | None) -> Applied | Rejection:
+    body = records.bodies_of(tx.db, [letter.number])[letter.number]
+    deleted, effects = removals.delete_job(tx, DeleteJob(letter.ref, allowed=allowed))
+    if isinstance(deleted, Rejection):
+        return deleted
+    failed_ref = dead_letters.failed_ref(body, chain)
+    if failed_ref and (failed := tx.load(failed_ref)):
+        outcome = queue_scope.check([failed], allowed) or _retry(tx, failed, letter, body, allowed, effects)
+    elif chain and not chain[-1].in_flow:
+        outcome = queue_scope.check_queues([chain[-1].options.queue], allowed) or _add(tx, body, chain, effects)
+    else:
+        problem = "follows a job that has been removed and cannot be restored; add a new job or flow with its payload"
+        return rejections.cannot_redrive(letter, problem)
+    return outcome if isinstance(outcome, Rejection) else Applied(outcome, effects + administered("redrive", [letter]))
+
+
+def _retry(
+    tx: Transaction, failed: Job, letter: Job, body: Body, allowed: list[str] | None, effects: list[Effect]
+) -> RedrivenJob | Rejection:
+    """Retry the failed job itself, which keeps its ID, its place in a flow and its saved steps."""
+    if failed.state not in (State.FAILED, State.CANCELLED):
+        # Someone has already retried it, so it must not run a second time.
+        return RedrivenJob(failed.ref, failed.queue, failed.state)
+    results: Sequence[Applied] = []
+    if letter.revision:
+        results = edits.update_jobs(tx, [UpdateJob(failed.ref, body.data, body.content_type)])
+    for outcome, more in (*results, retries.retry_job(tx, RetryJob(failed.ref, reset_attempts=True, allowed=allowed))):
+        if isinstance(outcome, Rejection):
+            return outcome
+        effects += more
+    return RedrivenJob(failed.ref, failed.queue, tx.load_many([failed.number])[0].state)
+
+
+def _add(tx: Transaction, body: Body, chain: Chain, effects: list[Effect]) -> RedrivenJob | Rejection:
+    new = dead_letters.restore(body, chain[-1])
+    [(added, more)] = adds.add_jobs(tx, [AddJobs([new])])
+    if isinstance(added, Rejection):
+        return added
+    assert isinstance(added, AddedJobs)
+    if added.earlier:
+        return rejections.custom_id_in_use(new, added.earlier[0].ref)
+    effects += more
+    if chain[:-1]:
+        tx.db.run_rows("set_failed_jobs", [(added.first_number, dead_letters.encode(chain[:-1]))])
+    return RedrivenJob(JobRef(added.first_number, added.created_ms), new.queue, State(added.states[0]))
