@@ -43,12 +43,12 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 # One extra process keeps the cores busy while the real-process tests wait.
 test: JOBS = $(shell $(BIN)/python -c 'import os; print(getattr(os, "process_cpu_count", os.cpu_count)() + 1)')
 test: lint ## Run static checks, unit tests and real-process tests (needs no root or container engine)
-	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/release --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/go --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring $(ARGS)
+	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/release --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/go --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring --ignore=tests/e2e/extras $(ARGS)
 
 unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 	@$(PYTEST) tests/unit $(ARGS)
 
-E2E := workflows e2e-lowest e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring e2e-images e2e-cluster
+E2E := workflows e2e-lowest e2e-extras e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring e2e-images e2e-cluster
 
 e2e: $(E2E) ## Run the tests that need other servers, a compiler or a cluster
 
@@ -58,6 +58,15 @@ list-e2e:
 
 e2e-lowest: $(STAMP) ## Test the wheel with the lowest supported version of each dependency
 	@UV=$(BIN)/uv scripts/test-lowest.sh $(ARGS)
+
+.PHONY: e2e-extras extras
+e2e-extras: $(STAMP) ## Run two of the installations that `make extras` tests
+	@$(PYTEST) tests/e2e/extras -k "sdk-oldest or sqlalchemy-newest" $(ARGS)
+
+extras: $(STAMP) ## Install each extra alone with its oldest and newest dependencies, and run its example
+	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
+	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.seaweedfs
+	@$(PYTEST) tests/e2e/extras $(ARGS)
 
 e2e-disk: $(STAMP) ## Test power cuts and I/O errors, and run a short soak (needs a C compiler)
 	@$(PYTEST) tests/e2e/disk $(ARGS)

@@ -58,6 +58,7 @@ WORKERS_HEAD: Final = """
 ## Worker metrics
 
 A worker serves `/metrics` on the address given to `anvilmq worker run --http` or `app.worker(http=...)`.
+`anvilmq outbox relay --http` serves the outbox metrics. The outbox gauges have values only in a process that runs a relay.
 
 """
 

@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from anvilmq.groups import GroupInfo as GroupInfo
     from anvilmq.handles import Handle as Handle
     from anvilmq.job_info import JobInfo as JobInfo
+    from anvilmq.job_logs import JobLogHandler as JobLogHandler
     from anvilmq.jobs import JobDef as JobDef
     from anvilmq.jobs import JobRef as JobRef
     from anvilmq.jobs import Spec as Spec
@@ -108,6 +109,7 @@ _MODULES = {
     "graphs": ("Graph", "chain", "parallel"),
     "handles": ("Handle",),
     "job_info": ("JobInfo",),
+    "job_logs": ("JobLogHandler",),
     "jobs": ("JobDef", "JobRef", "Spec"),
     "middleware": ("Middleware",),
     "options": ("exponential", "fixed"),

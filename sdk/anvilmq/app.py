@@ -13,25 +13,27 @@ from anvilmq._app.flows import FlowCalls
 from anvilmq._app.schedules import ScheduleCalls
 from anvilmq._app.signals import SignalCalls
 from anvilmq._codec import Codec, option_values
+from anvilmq._jobs import signatures
 from anvilmq._producer.bulks import BATCH_TIMEOUT_S
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq._transport.settings import read_settings
 from anvilmq._worker.execution import Observer
 from anvilmq._worker.hooks import Hook
 from anvilmq.bulk import BulkResult, Progress
-from anvilmq.context import Job
 from anvilmq.durations import Duration
 from anvilmq.events import EventStream
 from anvilmq.jobs import (
     AsyncJob,
     Decorator,
     ExceptionTypes,
+    FailureCallback,
     ForeignJob,
     Isolation,
     JobDef,
     JobRef,
     PlainJob,
     Registry,
+    ShortJob,
     Spec,
     exception_types,
 )
@@ -124,13 +126,16 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         retry_on: ExceptionTypes | None = None,
         no_retry_on: ExceptionTypes = (),
         isolation: Isolation | None = None,
+        ignore_result: bool = False,
+        on_final_failure: FailureCallback | None = None,
         **options: Unpack[JobOptions],
     ) -> Decorator:
         """Register a function as a job handler.
 
-        The handler takes `(job, args)`. The annotation of `args` sets the payload type, and the return annotation sets
-        the result type. A result larger than 256 KiB fails the job permanently. Async handlers run on the worker's
-        event loop, and sync handlers run in threads.
+        The handler takes `(job, args)`, and can omit either parameter or both. A single parameter is the job if it is
+        annotated with `Job`, or is named `job` and has no annotation. The annotation of `args` sets the payload type,
+        and the return annotation sets the result type. A result larger than 256 KiB fails the job permanently. Async
+        handlers run on the worker's event loop, and sync handlers run in threads.
 
         Args:
             queue: The queue that the job is added to.
@@ -141,6 +146,9 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
             no_retry_on: Exception types that fail the job without a retry, even if they match `retry_on`.
             isolation: "process" runs the handler in a child process, which is killed on a timeout or cancellation.
                 "none" runs it in the worker's process. Defaults to the worker's setting.
+            ignore_result: Discard whatever the handler returns, so that the job completes without a result.
+            on_final_failure: A sync or async function that the worker calls with `(job, args, error)` when an attempt
+                has failed and the job will not be retried. Its exceptions are logged.
             **options: Default options for this job. See `JobOptions`.
 
         Returns:
@@ -148,16 +156,16 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
 
         Raises:
             ValueError: A name or option is invalid, or the app already has a job with this queue and name.
-            TypeError: The handler does not accept `(job, args)`, or an option has the wrong type.
+            TypeError: The handler needs other arguments, or an option has the wrong type.
         """
         if isinstance(extra_queues, str) or not all(map(option_values.is_queue_name, extra_queues)):
             raise ValueError(f"extra_queues must be a list of queue names, such as ['urgent'], got {extra_queues!r}")
         final = exception_types("no_retry_on", no_retry_on)
         retried = None if retry_on is None else exception_types("retry_on", retry_on)
 
-        def define(fn: Callable[[Job, Any], Any], /) -> JobDef[Any, Any]:
+        def define(fn: Callable[..., Any], /) -> JobDef[Any, Any]:
             kind: type[JobDef[Any, Any]] = AsyncJob if inspect.iscoroutinefunction(fn) else PlainJob
-            definition = kind(
+            definition = (kind if len(signatures.positional(fn)) > 1 else ShortJob)(
                 self,
                 queue,
                 name or fn.__name__,
@@ -167,6 +175,8 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
                 isolation,
                 retry_on=retried,
                 extra_queues=extra_queues,
+                ignore_result=ignore_result,
+                on_final_failure=on_final_failure,
             )
             self.registry.add(definition)
             return definition
@@ -260,7 +270,7 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         if not isinstance(middleware, Middleware):
             raise TypeError(f"middleware must be an instance of a Middleware subclass, got {middleware!r}")
         undecorated = (inspect.isgeneratorfunction, inspect.isasyncgenfunction, inspect.iscoroutinefunction)
-        for name in ("enqueue", "attempt", "attempt_async"):
+        for name in ("enqueue", "attempt", "attempt_async", "outbox_poll"):
             if any(check(getattr(middleware, name)) for check in undecorated):
                 keyword, prefix = ("async def", "async") if name == "attempt_async" else ("def", "")
                 raise TypeError(

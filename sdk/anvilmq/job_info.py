@@ -82,6 +82,7 @@ class ErrorGroup(msgspec.Struct, frozen=True):
         failed: The number of jobs that have failed permanently.
         retrying: The number of jobs that are waiting for another attempt.
         last_error: The most recent error, which belongs to the job `last_job_id`.
+        names: The names of the jobs, up to 10.
     """
 
     pattern: str
@@ -91,6 +92,7 @@ class ErrorGroup(msgspec.Struct, frozen=True):
     last_at: datetime | None
     last_error: str
     last_job_id: str
+    names: tuple[str, ...] = ()
 
 
 class JobInfo(Generic[A, R]):
@@ -279,6 +281,7 @@ async def list_error_groups(client: Client, queue: str, conditions: Mapping[str,
             proto_values.to_datetime(group.last_at_ms),
             group.last_error,
             group.last_job_id,
+            tuple(group.names),
         )
         for group in await error_groups.fetch_all(Admin(client.transport()), job_filter(queue, conditions))
     ]

@@ -5,14 +5,13 @@ from __future__ import annotations
 import copy
 import functools
 import inspect
-import logging
-import re
 import sys
 import typing
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Literal, Protocol, TypeVar, cast, overload
+from typing import Any, Final, Generic, Literal, ParamSpec, Protocol, TypeVar, cast, overload
 
 from anvilmq._codec import type_hints
+from anvilmq._jobs import signatures
 from anvilmq._jobs.specs import JobRef as JobRef  # noqa: PLC0414
 from anvilmq._jobs.specs import Spec as Spec  # noqa: PLC0414
 from anvilmq._producer.protocols import App
@@ -20,11 +19,15 @@ from anvilmq.context import Job
 
 A = TypeVar("A")
 R = TypeVar("R")
+T = TypeVar("T")
+P = ParamSpec("P")
 
 Isolation = Literal["none", "process"]
 ExceptionTypes = type[BaseException] | Sequence[type[BaseException]]
+FailureCallback = Callable[[Job, Any, BaseException], object]
 
-_log = logging.getLogger("anvilmq")
+ANY_NAME: Final = "*"
+"""A registry that finds this name for a queue can run jobs there that it has not been told about."""
 
 
 def check_isolation(isolation: str) -> None:
@@ -62,12 +65,14 @@ class JobDef(JobRef[A, R]):
     """A job type with a handler, created by the `Anvil.job` decorator.
 
     Attributes:
-        fn: The handler function.
+        fn: The handler, as a function that takes `(job, args)`.
         is_async: Whether the handler is a coroutine function.
         no_retry_on: Exception types that fail the job without a retry.
         retry_on: The only exception types that are retried, or None for all types.
         queues: Every queue that the handler serves.
         isolation: Where the handler runs, or None to use the worker's setting.
+        ignore_result: Whether the handler's return value is discarded.
+        on_final_failure: The function that is called when a job has failed and will not be retried, if any.
     """
 
     def __init__(
@@ -76,35 +81,43 @@ class JobDef(JobRef[A, R]):
         queue: str,
         name: str,
         defaults: Mapping[str, Any],
-        fn: Callable[[Job, A], Any],
+        fn: Callable[..., Any],
         no_retry_on: tuple[type[BaseException], ...],
         isolation: Isolation | None = None,
         *,
         retry_on: tuple[type[BaseException], ...] | None = None,
         extra_queues: Sequence[str] = (),
+        ignore_result: bool = False,
+        on_final_failure: FailureCallback | None = None,
     ) -> None:
+        if on_final_failure is not None:
+            _check_failure_callback(on_final_failure)
         if isolation is not None:
             check_isolation(isolation)
         super().__init__(app, queue, name, defaults)
-        self.fn = fn
+        signature = signatures.read(fn)
+        self.fn: Callable[[Job, A], Any] = signature.adapt(fn)
+        self.ignore_result = ignore_result
+        self.on_final_failure = on_final_failure
         self.isolation = isolation
         self.is_async = inspect.iscoroutinefunction(fn)
         self.no_retry_on = no_retry_on
         self.retry_on = retry_on
         self.queues = tuple(dict.fromkeys([queue, *extra_queues]))
-        self._args_name = _second_parameter(fn)
+        self._args_name = signature.payload_name
+        self._needs_payload = signature.payload_name is not None
         self.__doc__ = fn.__doc__
         self.__module__ = getattr(fn, "__module__", self.__module__)
         self.__wrapped__ = fn
 
     @functools.cached_property
     def payload_type(self) -> type[A]:
-        """The annotation of the handler's second parameter, or `Any` if it has none.
+        """The annotation of the handler's payload parameter, or `Any` if it has none.
 
         Raises:
             TypeError: An annotation cannot be resolved.
         """
-        return cast("type[A]", self._annotation(self._args_name))
+        return cast("type[A]", self._annotation(self._args_name) if self._args_name else Any)
 
     @functools.cached_property
     def result_type(self) -> type[R]:
@@ -113,7 +126,7 @@ class JobDef(JobRef[A, R]):
         Raises:
             TypeError: An annotation cannot be resolved.
         """
-        return cast("type[R]", self._annotation("return"))
+        return cast("type[R]", Any if self.ignore_result else self._annotation("return"))
 
     def _check_queue(self, queue: str) -> None:
         if queue not in self.queues:
@@ -122,7 +135,7 @@ class JobDef(JobRef[A, R]):
             )
 
     def _annotation(self, name: str) -> object:
-        return type_hints.resolve(self.fn, name, f"handler {self.queue}/{self.name}")
+        return type_hints.resolve(self.__wrapped__, name, f"handler {self.queue}/{self.name}")
 
 
 class AsyncJob(JobDef[A, R]):
@@ -141,6 +154,14 @@ class PlainJob(JobDef[A, R]):
         return cast("R", self.fn(job, args))
 
 
+class ShortJob(JobDef[A, R], Generic[A, R, P, T]):
+    """A JobDef whose handler omits the job, the payload or both."""
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call the handler directly with its own parameters, without a broker or retries."""
+        return cast("T", self.__wrapped__(*args, **kwargs))
+
+
 class Decorator(Protocol):
     """The type of the decorator that `Anvil.job` returns."""
 
@@ -151,12 +172,33 @@ class Decorator(Protocol):
     ) -> AsyncJob[A, R]: ...
     @overload
     def __call__(self, fn: Callable[[Job, A], R], /) -> PlainJob[A, R]: ...
+    @overload
+    def __call__(  # type: ignore[overload-overlap]
+        self, fn: Callable[[Job], Coroutine[Any, Any, R]], /
+    ) -> ShortJob[None, R, [Job], Coroutine[Any, Any, R]]: ...
+    @overload
+    def __call__(self, fn: Callable[[Job], R], /) -> ShortJob[None, R, [Job], R]: ...
+    @overload
+    def __call__(self, fn: Callable[[A], Coroutine[Any, Any, R]], /) -> ShortJob[A, R, [A], Coroutine[Any, Any, R]]: ...
+    @overload
+    def __call__(self, fn: Callable[[A], R], /) -> ShortJob[A, R, [A], R]: ...
+    @overload
+    def __call__(
+        self, fn: Callable[[], Coroutine[Any, Any, R]], /
+    ) -> ShortJob[None, R, [], Coroutine[Any, Any, R]]: ...
+    @overload
+    def __call__(self, fn: Callable[[], R], /) -> ShortJob[None, R, [], R]: ...
 
 
 class Registry:
-    """An app's job definitions, indexed by queue and name."""
+    """An app's job definitions, indexed by queue and name.
+
+    Attributes:
+        resolvers: Functions that supply a definition for a queue and name that is not registered. They must not block.
+    """
 
     def __init__(self) -> None:
+        self.resolvers: list[Callable[[str, str], JobDef[Any, Any] | None]] = []
         self._jobs: dict[tuple[str, str], JobDef[Any, Any]] = {}
 
     def __iter__(self) -> Iterator[JobDef[Any, Any]]:
@@ -165,14 +207,18 @@ class Registry:
     def __len__(self) -> int:
         return len(self._jobs)
 
-    def find(self, queue: str, name: str) -> JobDef[Any, Any] | None:
-        """Return the matching definition, or None."""
+    def get(self, queue: str, name: str) -> JobDef[Any, Any] | None:
+        """Return the registered definition, or None."""
         return self._jobs.get((queue, name))
+
+    def find(self, queue: str, name: str) -> JobDef[Any, Any] | None:
+        """Return the registered definition, or one from a resolver, or None."""
+        return self._jobs.get((queue, name)) or next(filter(None, (find(queue, name) for find in self.resolvers)), None)
 
     def add(self, job: JobDef[Any, Any]) -> None:
         """Register a definition on each of its queues. Raise ValueError if its name is already registered on one."""
         for queue in job.queues:
-            earlier = self.find(queue, job.name)
+            earlier = self.get(queue, job.name)
             if earlier is not None and earlier is not job and not _redefines(job, earlier):
                 raise ValueError(
                     f"job {job.name!r} of queue {queue!r} is defined twice: {_handler_name(earlier)} and"
@@ -192,39 +238,20 @@ def exception_types(option: str, value: ExceptionTypes) -> tuple[type[BaseExcept
     return classes
 
 
+def _check_failure_callback(callback: FailureCallback) -> None:
+    try:
+        type_hints.signature(callback).bind(None, None, None)
+    except TypeError:
+        raise TypeError(
+            f"on_final_failure must be a function that accepts (job, args, error), got {callback!r}"
+        ) from None
+
+
 def _redefines(job: JobDef[Any, Any], earlier: JobDef[Any, Any]) -> bool:
     """Return whether a notebook or an interactive interpreter is running the same definition again."""
     namespace = getattr(inspect.unwrap(job.fn), "__globals__", {})
     interactive = namespace.get("__name__") == "__main__" and ("__file__" not in namespace or hasattr(sys, "ps1"))
     return interactive and _handler_name(job) == _handler_name(earlier)
-
-
-def _second_parameter(fn: Callable[..., Any]) -> str:
-    kinds = inspect.Parameter
-    positional = [
-        parameter
-        for parameter in type_hints.signature(fn).parameters.values()
-        if parameter.kind in {kinds.POSITIONAL_ONLY, kinds.POSITIONAL_OR_KEYWORD}
-    ]
-    if len(positional) < 2 or any(parameter.default is kinds.empty for parameter in positional[2:]):
-        raise TypeError(
-            f"{getattr(fn, '__qualname__', fn)} must accept (job, args). Use `args: None` if there is no payload."
-        )
-    if not _may_be_a_job(positional[0]):
-        _log.warning(
-            "handler_signature_suspicious: %s receives the Job as %r and the whole payload as %r. Define it as"
-            " (job: Job, args), and pass several values in one dataclass or dictionary.",
-            getattr(fn, "__qualname__", fn),
-            positional[0].name,
-            positional[1].name,
-        )
-    return positional[1].name
-
-
-def _may_be_a_job(parameter: inspect.Parameter) -> bool:
-    if parameter.annotation is parameter.empty:
-        return re.search(r"^_|^j$|job|task|self|ctx|context", parameter.name) is not None
-    return re.search(r"Job|\bAny\b|\bobject\b", str(parameter.annotation)) is not None
 
 
 def _handler_name(job: JobDef[Any, Any]) -> str:

@@ -59,6 +59,10 @@ class Middleware:
             error: A `HandlerCrashed` error, with the child's stack as a note if it is known.
         """
 
+    def outbox_poll(self) -> AbstractContextManager[object]:
+        """Wrap one poll of an outbox relay, for example to keep its frequent queries out of traces."""
+        return contextlib.nullcontext()
+
     def flush(self) -> None:
         """Send any buffered data, because the next job could kill the process that holds it.
 

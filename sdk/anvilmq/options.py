@@ -303,9 +303,9 @@ _CELERY_OPTIONS: Final = {
     **dict.fromkeys(("time_limit", "soft_time_limit"), 'attempt_timeout="5m"'),
     "rate_limit": 'app.queue(name).update(rate_limit=RateLimit(10, "1m")), which limits all workers together',
     "task_id": "custom_id or idempotency_key",
-    "bind": "the handler's first parameter, which is always the job",
+    "bind": "a first parameter named job",
     "acks_late": "no option, because a job is always acknowledged after its handler returns",
-    "ignore_result": 'retain_completed="0"',
+    "ignore_result": "@app.job(ignore_result=True)",
     "link": "a flow",
 }
 _SPEC_FIELDS: Final[dict[str, _Field]] = {

@@ -28,7 +28,7 @@ from anvilmq._worker.pools import Slots
 from anvilmq._worker.recycling import Recycling, parse_memory
 from anvilmq._worker.runtime import WorkerRuntime
 from anvilmq.durations import Duration
-from anvilmq.jobs import Isolation, Registry, check_isolation
+from anvilmq.jobs import ANY_NAME, Isolation, Registry, check_isolation
 from anvilmq.middleware import Middleware
 from anvilmq.outbox import Relay
 from anvilmq_common.platforms import require_posix
@@ -237,7 +237,7 @@ class Worker:
             run_isolated=self._processes.run if self._processes else None,
             recycling=self._recycling,
             max_hung=self._max_hung,
-            outbox_failures=lambda: sum(relay.failures for relay in self._app.relays),
+            relays=self._app.relays,
         )
 
     def _check_queues(self, served: Iterable[str]) -> None:
@@ -366,7 +366,7 @@ def find_strange_queues(jobs: Registry, asked: Iterable[str], app: str = "the ap
     asked, known = dict.fromkeys(asked), dict.fromkeys(job.queue for job in jobs)
     if not known:
         return True, f"{app} has no jobs. Import the modules that define them before starting the worker."
-    unknown = [queue for queue in asked if queue not in known]
+    unknown = [queue for queue in asked if queue not in known and not jobs.find(queue, ANY_NAME)]
     if not unknown:
         return False, ""
     return len(unknown) == len(

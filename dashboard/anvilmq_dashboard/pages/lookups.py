@@ -9,6 +9,7 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from anvilmq import errors
+from anvilmq.tooling import error_groups
 from anvilmq_dashboard.presentation import charts
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import job_service_pb2 as job_api
@@ -17,6 +18,7 @@ from anvilmq_proto.v1 import types_pb2 as types
 
 MAX_QUEUES: Final = 1_000
 ERROR_SCAN: Final = 1_000
+_RECENT_MS: Final = 5 * 60_000
 _MAX_CHARTED_QUEUES: Final = 20
 
 
@@ -35,7 +37,7 @@ class QueueReport(NamedTuple):
     queue: queue_api.Queue
     latest_failure: types.Job | None
     halting_job: types.Job | None
-    retrying_error: str
+    recent_errors: list[job_api.ErrorGroup]
 
 
 async def list_queues(context: Context) -> queue_api.ListQueuesResponse:
@@ -72,13 +74,18 @@ async def report_on(context: Context, queue: queue_api.Queue) -> QueueReport:
         request = queue_api.ListGroupsRequest(queue=queue.queue, halted_only=True, page_size=1)
         if groups := (await context.admin.list_groups(request)).groups:
             halting_job = await find_job(context, groups[0].halted_by_job_id)
-    retrying_error = ""
-    if queue.retrying_count:
-        page = await group_errors(context, job_api.JobFilter(queue=queue.queue, retrying=True), scan_limit=200)
-        retrying_error = max(
-            page.error_groups, key=lambda group: group.last_at_ms, default=job_api.ErrorGroup()
-        ).last_error
-    return QueueReport(queue, latest_failure, halting_job, retrying_error)
+    filters = [job_api.JobFilter(queue=queue.queue, retrying=True)] if queue.retrying_count else []
+    if queue.recent.failed_attempts and queue.counts.failed:
+        filters.append(
+            job_api.JobFilter(
+                queue=queue.queue,
+                states=[types.JOB_STATE_FAILED],
+                finished_after_at_ms=context.info.now_at_ms - _RECENT_MS,
+            )
+        )
+    pages = [await group_errors(context, job_filter, scan_limit=200) for job_filter in filters]
+    recent_errors = error_groups.combine(chain.from_iterable(page.error_groups for page in pages))
+    return QueueReport(queue, latest_failure, halting_job, recent_errors)
 
 
 async def group_errors(

@@ -7,6 +7,8 @@ JSON. Unknown fields are ignored when decoding, so it is safe to add a field tha
 from __future__ import annotations
 
 import re
+import sys
+from datetime import date, time
 from typing import Any, Final, Protocol, TypeVar, cast
 
 import msgspec
@@ -76,6 +78,10 @@ def encode_custom(value: object) -> object:
         return int.__int__(value)
     if isinstance(value, float):
         return float.__float__(value)
+    if isinstance(value, (date, time)):  # A subclass, as from pendulum or freezegun.
+        return value.isoformat()
+    if isinstance(value, getattr(sys.modules.get("django.utils.functional"), "Promise", ())):
+        return str(value)  # Lazily translated text, or a lazy URL.
     raise TypeError(f"objects of type {_name(type(value))} are not JSON serializable")
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, Unpack, overload
 
 import msgspec
 
@@ -31,6 +31,7 @@ MAX_PAYLOAD_BYTES: Final = 15 << 20
 """A larger payload does not fit in a request, regardless of the broker's settings."""
 _FRAMING_BYTES: Final = 16
 """Approximate protobuf overhead per job."""
+_OMITTED: Final[Any] = object()
 _CELERY_METHODS: Final = {
     **dict.fromkeys(("delay", "apply_async"), "add_sync(args), or `await add(args)`"),
     **dict.fromkeys(("s", "si", "signature"), "spec(args)"),
@@ -134,6 +135,8 @@ class JobRef(Generic[A, R]):
     Create one with `Anvil.ref`. The `Anvil.job` decorator returns the subclass `JobDef`.
     """
 
+    _needs_payload = True
+
     def __init__(self, app: App, queue: str, name: str, defaults: Mapping[str, Any]) -> None:
         if not option_values.is_queue_name(queue):
             raise ValueError(
@@ -173,7 +176,11 @@ class JobRef(Generic[A, R]):
         """The type that results are decoded to."""
         raise NotImplementedError
 
-    async def add(self, args: A, **options: Unpack[AddOptions]) -> Handle[R]:
+    @overload
+    async def add(self, args: A, **options: Unpack[AddOptions]) -> Handle[R]: ...
+    @overload
+    async def add(self: JobRef[None, R], **options: Unpack[AddOptions]) -> Handle[R]: ...
+    async def add(self, args: Any = _OMITTED, **options: Unpack[AddOptions]) -> Handle[R]:
         """Add a job and wait until the broker has stored it.
 
         Concurrent calls are batched automatically, and a lost connection never adds a job twice. If you cancel the
@@ -181,7 +188,8 @@ class JobRef(Generic[A, R]):
 
         Args:
             args: The payload, limited to 1 MiB by default. Bytes are sent unchanged and other values as JSON. The
-                worker checks the payload's type and fails the job permanently if it does not match.
+                worker checks the payload's type and fails the job permanently if it does not match. Omit it if
+                the handler takes no payload.
             **options: Options for this job. See `AddOptions`.
 
         Returns:
@@ -215,7 +223,11 @@ class JobRef(Generic[A, R]):
             call.job_ids = [handle.id]
         return handle
 
-    def add_sync(self, args: A, **options: Unpack[AddOptions]) -> Handle[R]:
+    @overload
+    def add_sync(self, args: A, **options: Unpack[AddOptions]) -> Handle[R]: ...
+    @overload
+    def add_sync(self: JobRef[None, R], **options: Unpack[AddOptions]) -> Handle[R]: ...
+    def add_sync(self, args: Any = _OMITTED, **options: Unpack[AddOptions]) -> Handle[R]:
         """Blocking version of `add`, for code that is not running in an event loop."""
         forbid_on_loop("add")
         client = self.app.client
@@ -243,9 +255,26 @@ class JobRef(Generic[A, R]):
             call.job_ids = [handle.id]
         return handle
 
+    @overload
     def spec(
         self,
         args: A,
+        *,
+        children: Mapping[str, Spec[Any]] | None = None,
+        on_failure: OnFailure | None = None,
+        **options: Unpack[SpecOptions],
+    ) -> Spec[R]: ...
+    @overload
+    def spec(
+        self: JobRef[None, R],
+        *,
+        children: Mapping[str, Spec[Any]] | None = None,
+        on_failure: OnFailure | None = None,
+        **options: Unpack[SpecOptions],
+    ) -> Spec[R]: ...
+    def spec(
+        self,
+        args: Any = _OMITTED,
         *,
         children: Mapping[str, Spec[Any]] | None = None,
         on_failure: OnFailure | None = None,
@@ -308,7 +337,11 @@ class JobRef(Generic[A, R]):
             raise TypeError("name is set by the job type. Use app.queue(...).jobs() to list other jobs.")
         return await list_jobs(client, self.queue, {**options, "name": self.name}, lambda _: self)
 
-    def _build(self, args: A, overrides: SpecOptions | AddOptions) -> tuple[EncodedJob, int]:
+    def _build(self, args: object, overrides: SpecOptions | AddOptions) -> tuple[EncodedJob, int]:
+        if args is _OMITTED:
+            if self._needs_payload and self.payload_type is not type(None):
+                raise TypeError(f"{self.queue}/{self.name} needs a payload. Pass it as the first argument.")
+            args = None
         data, content_type = self.payload_encoder.encode(args, self.app.codec)
         if len(data) > MAX_PAYLOAD_BYTES:
             text = f"the payload is {len(data)} bytes, which exceeds the protocol limit of {MAX_PAYLOAD_BYTES}"

@@ -80,7 +80,9 @@ class DirectAdds:
             stream.close()
 
     def _open_or_close(self) -> None:
-        if self.acknowledged < BUSY_FRAMES:
+        if self._stream is not None and self._stream.is_broken:
+            self._is_supported = False
+        if self.acknowledged < BUSY_FRAMES or not self._is_supported:
             self.close()
             return
         self._review, self.acknowledged = None, 0
@@ -92,7 +94,7 @@ class DirectAdds:
         try:
             if isinstance(transport := self._connect(), DirectTransport):
                 return transport.open_direct(ADD_STREAM)
-        except Exception:  # noqa: BLE001 - the I/O loop can send every frame instead
-            _log.info("direct_adds_unavailable: adds will use the I/O thread", exc_info=True)
+        except Exception as error:  # noqa: BLE001 - the I/O loop can send every frame instead
+            _log.info("direct_adds_unavailable: adds will use the I/O thread: %r", error)
         self._is_supported = False
         return None

@@ -31,9 +31,17 @@ class Enqueue(msgspec.Struct, eq=False):
     headers: dict[str, str] = msgspec.field(default_factory=dict)
     job_ids: Sequence[str] = ()
 
+    def add_baggage(self, baggage: str) -> None:
+        """Merge comma-separated `key=value` members into the `baggage` header, keeping those of other middleware."""
+        members = filter(None, f"{self.headers.get('baggage', '')},{baggage}".split(","))
+        if merged := {member.partition("=")[0]: member for member in members}:
+            self.headers["baggage"] = ",".join(merged.values())
+
 
 class EnqueueMiddleware(Protocol):
     def enqueue(self, call: Enqueue) -> contextlib.AbstractContextManager[object]: ...
+
+    def outbox_poll(self) -> contextlib.AbstractContextManager[object]: ...
 
 
 @contextlib.contextmanager

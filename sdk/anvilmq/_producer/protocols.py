@@ -52,3 +52,6 @@ class RunnableJob(JobType[Any], Protocol):
     is_async: bool
     no_retry_on: tuple[type[BaseException], ...]
     retry_on: tuple[type[BaseException], ...] | None
+    ignore_result: bool
+    on_final_failure: Callable[[Any, Any, BaseException], object] | None
+    options: dict[str, Any]

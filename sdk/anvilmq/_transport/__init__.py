@@ -90,6 +90,8 @@ class DirectStream(Protocol[Sent_contra, Received_co]):
     is_ready: bool
     """Whether the stream is connected and has not ended."""
     has_ended: bool
+    is_broken: bool
+    """Whether the stream ended with an error that a new stream would repeat."""
 
     def send(self, request: Sent_contra, on_response: Callable[[Received_co | None], None]) -> None:
         """Send a request, after the previous response. The callback receives None if the stream ends first."""

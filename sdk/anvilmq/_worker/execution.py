@@ -10,11 +10,13 @@ import os
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent import futures
+from datetime import timedelta
 from typing import Any, Final, NoReturn, Protocol
 
 from anvilmq import _codec, context, errors
 from anvilmq._jobs.attempts import DONE, Attempt, AttemptResult
 from anvilmq._jobs.replay import Suspended
+from anvilmq._worker import failure_callbacks
 from anvilmq._worker.settlements import from_exception, interrupted
 from anvilmq._worker.signals import FORKS
 from anvilmq.context import Job
@@ -53,9 +55,11 @@ class AttemptExecutor:
         monotonic: Callable[[], float],
         middleware: Sequence[Middleware] = (),
         run_task: Callable[[Coroutine[Any, Any, None]], object] = asyncio.run,
+        is_child: bool = False,
     ) -> None:
         """`run_task` runs a coroutine on the loop for async handlers, in the calling thread's context."""
         self._run_task = run_task
+        self._is_child = is_child
         self._middleware = middleware
         self._fork_depth = FORKS.depth
         self._codec = codec
@@ -77,6 +81,8 @@ class AttemptExecutor:
             if type(error) is GeneratorExit and _is_being_destroyed(attempt):
                 raise  # The event loop is gone, so no settlement can be sent.
             ending = from_exception(attempt, error)
+        if ending is not DONE and (failure := self._failure_to_announce(attempt, ending)) is not None:
+            await failure_callbacks.call(attempt, failure)
         return self._end(attempt, ending)
 
     def run_sync(self, attempt: Attempt) -> Attempt | None:
@@ -91,6 +97,8 @@ class AttemptExecutor:
                 ending = self._returned(attempt, self._awaited(attempt, self.call_sync(attempt, job)))
         except BaseException as error:  # noqa: BLE001 - every handler exception is an outcome
             ending = from_exception(attempt, error)
+        if ending is not DONE and (failure := self._failure_to_announce(attempt, ending)) is not None:
+            failure_callbacks.call_sync(attempt, failure, self._run_task)
         return self._end(attempt, ending)
 
     def run_isolated(self, attempt: Attempt, run: RunElsewhere, flush: Callable[[], None]) -> Attempt | None:
@@ -99,6 +107,9 @@ class AttemptExecutor:
             return self._end(attempt, interrupted(attempt))
 
         def report(ending: AttemptResult) -> None:
+            # The child has already announced a handler's own exception, which does not reach this process.
+            if (failure := self._failure_to_announce(attempt, ending)) is not None:
+                failure_callbacks.call_sync(attempt, failure, self._run_task)
             self._report(attempt, ending, self._monotonic() - attempt.started_at)
             flush()
 
@@ -108,6 +119,13 @@ class AttemptExecutor:
     def end_unstarted(self, attempt: Attempt, ending: AttemptResult) -> None:
         """Finish an attempt that never received a slot."""
         self._report(attempt, ending, None)
+
+    def _failure_to_announce(self, attempt: Attempt, ending: AttemptResult) -> BaseException | None:
+        if attempt.definition.on_final_failure is None or FORKS.depth != self._fork_depth:
+            return None
+        if self._is_child and attempt.failed_by_interrupt:
+            return None  # This process is about to be killed, so the worker announces the failure.
+        return failure_callbacks.final_error(attempt, ending)
 
     async def _call_with_middleware(self, attempt: Attempt, job: Job) -> AttemptResult:
         ending = DONE  # The outcome if a middleware suppresses the handler's exception.
@@ -170,6 +188,8 @@ class AttemptExecutor:
             raise TypeError(
                 f"{attempt.definition.name} returned a coroutine that was never awaited. Use `return await ...`."
             )
+        if attempt.definition.ignore_result:
+            return DONE
         try:
             result, content_type = attempt.definition.result_encoder.encode(value, self._codec)
             if len(result) > MAX_SENDABLE_BYTES:
@@ -177,6 +197,10 @@ class AttemptExecutor:
                     f"the result is {len(result)} bytes. Store it elsewhere and return a reference."
                 )
         except (errors.PayloadInvalid, errors.PayloadTooLarge) as error:
+            if attempt.definition.options.get("retain_completed") in ("0", timedelta(0)):
+                # The job is deleted as it completes, so its finished work must not be repeated because of the result.
+                _log.warning("result_discarded: %s: %s. Set ignore_result=True.", attempt.definition.name, error)
+                return DONE
             attempt.codec_error = error
             raise
         settlement = wire.Settlement(

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import threading
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate
 from typing import Any, Final
 
 from anvilmq._jobs.attempts import Attempt, AttemptResult
+from anvilmq.outbox import Relay
 
 BUCKETS_S: Final = (
     0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 900.0, 3600.0,
@@ -41,7 +42,7 @@ class Metrics:
         leases_lost: MetricReader,
         adds_pending: MetricReader,
         hung_handlers: MetricReader = int,
-        outbox_failures: MetricReader = int,
+        outbox: RelayMetrics | None = None,
     ) -> None:
         self._counters = {
             "worker_loop_stalls": (
@@ -53,8 +54,8 @@ class Metrics:
                 "Number of times a job's lease was lost before its outcome was recorded.",
                 leases_lost,
             ),
-            "worker_outbox_failures": ("Number of failed outbox polls and rejected outbox rows.", outbox_failures),
         }
+        self._outbox = outbox or RelayMetrics((), int)
         self._adds_pending = adds_pending
         self._hung_handlers = hung_handlers
         self._lock = threading.Lock()
@@ -74,11 +75,7 @@ class Metrics:
 
     def text(self) -> bytes:
         """Render all metrics in the Prometheus text format."""
-        from prometheus_client import CollectorRegistry, generate_latest
-
-        registry = CollectorRegistry()
-        registry.register(self)
-        return generate_latest(registry)
+        return _render(self, self._outbox)
 
     def collect(self) -> Iterator[Any]:
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
@@ -101,3 +98,44 @@ class Metrics:
             "Number of added jobs that the broker has not yet acknowledged.",
             self._adds_pending(),
         )
+
+
+class RelayMetrics:
+    """A Prometheus collector for an app's outbox relays. The gauges exist only if there is a relay."""
+
+    def __init__(self, relays: Sequence[Relay], now_ms: Callable[[], int]) -> None:
+        self._relays = relays
+        self._now_ms = now_ms
+
+    def text(self) -> bytes:
+        return _render(self)
+
+    def collect(self) -> Iterator[Any]:
+        from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
+        yield CounterMetricFamily(
+            "anvilmq_worker_outbox_failures",
+            "Number of failed outbox polls and rejected outbox rows.",
+            value=sum(relay.failures for relay in self._relays),
+        )
+        backlogs, now_ms = [relay.backlog for relay in self._relays], self._now_ms()
+        oldest_at_ms = min((backlog.oldest_at_ms for backlog in backlogs if backlog.oldest_at_ms), default=now_ms)
+        for name, description, value in (
+            ("rows", "Number of rows in the outbox.", sum(backlog.rows for backlog in backlogs)),
+            (
+                "postponed_rows",
+                "Number of outbox rows that were rejected, or that wait behind a rejected row.",
+                sum(backlog.postponed_rows for backlog in backlogs),
+            ),
+            ("oldest_row_age_seconds", "Age of the oldest row in the outbox.", max(0, now_ms - oldest_at_ms) / 1_000),
+        ):
+            yield GaugeMetricFamily(f"anvilmq_outbox_{name}", description, value if backlogs else None)
+
+
+def _render(*collectors: Any) -> bytes:
+    from prometheus_client import CollectorRegistry, generate_latest
+
+    registry = CollectorRegistry()
+    for collector in collectors:
+        registry.register(collector)
+    return generate_latest(registry)

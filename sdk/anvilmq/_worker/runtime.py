@@ -14,13 +14,14 @@ from anvilmq._worker.execution import AttemptExecutor, Observer, RunElsewhere
 from anvilmq._worker.handler_options import OptionCheck, declare_limits
 from anvilmq._worker.handlers import Handlers
 from anvilmq._worker.logs import AttemptLog
-from anvilmq._worker.metrics import Metrics
+from anvilmq._worker.metrics import Metrics, RelayMetrics
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.probes import HttpServer
 from anvilmq._worker.recycling import Recycling
 from anvilmq._worker.session import Session
 from anvilmq.jobs import Registry
 from anvilmq.middleware import Middleware
+from anvilmq.outbox import Relay
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 
@@ -43,7 +44,7 @@ class WorkerRuntime:
         run_isolated: RunElsewhere | None,
         recycling: Recycling,
         max_hung: int,
-        outbox_failures: Callable[[], int],
+        relays: Sequence[Relay],
     ) -> None:
         self._io = client.io
         self.pools = pools
@@ -71,7 +72,7 @@ class WorkerRuntime:
             loop_stalls=lambda: self.dispatcher.watchdog.stalls,
             reconnects=lambda: self.session.reconnect.reconnects,
             leases_lost=lambda: self.session.leases_lost,
-            outbox_failures=outbox_failures,
+            outbox=RelayMetrics(relays, client.clock.now_ms),
             adds_pending=lambda: client.adds.pending,
             hung_handlers=lambda: self.dispatcher.hung.count(),  # noqa: PLW0108 - the attribute is set at start
         )

@@ -28,6 +28,7 @@ from anvilmq.cli.commands import (
     job_signal,
     jobs,
     load,
+    outbox,
     queue_removal,
     queues,
     receipts,
@@ -93,6 +94,7 @@ def build_app() -> typer.Typer:
     app.add_typer(_queues(), name="queue")
     app.add_typer(_job_groups(), name="group")
     app.add_typer(_workers(), name="worker")
+    app.add_typer(_outbox(), name="outbox")
     app.add_typer(_flows(), name="flow")
     app.add_typer(_schedules(), name="schedule")
     app.add_typer(_imports(), name="import")
@@ -159,6 +161,12 @@ def _workers() -> typer.Typer:
     register(group, "http", runners.http_command, prints_data=False)
     register(group, "list", workers.list_workers)
     register(group, "drain", workers.drain)
+    return group
+
+
+def _outbox() -> typer.Typer:
+    group = _group("Relay a transactional outbox.")
+    register(group, "relay", outbox.relay, prints_data=False)
     return group
 
 

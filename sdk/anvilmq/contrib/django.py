@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Iterator
-from typing import Any, TypeVar, Unpack
+from typing import Any, Final, TypeVar, Unpack
 
 import django
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
@@ -13,7 +13,7 @@ from django import db
 from django.apps import apps
 from django.conf import settings
 from django.db import transaction
-from django.utils.module_loading import autodiscover_modules
+from django.utils.module_loading import autodiscover_modules, import_string
 
 from anvilmq.app import Anvil
 from anvilmq.context import Job
@@ -26,6 +26,8 @@ __all__ = ["DjangoMiddleware", "add_on_commit", "setup"]
 A = TypeVar("A")
 
 _log = logging.getLogger("anvilmq.django")
+
+TASKS_PACKAGE: Final = "django.tasks" if django.VERSION >= (6, 0) else "django_tasks"
 
 
 def setup(app: Anvil, *, module: str = "jobs") -> None:
@@ -41,8 +43,10 @@ def setup(app: Anvil, *, module: str = "jobs") -> None:
     if not apps.ready:
         django.setup(set_prefix=False)
     autodiscover_modules(module)
-    if any("anvilmq." in backend.get("BACKEND", "") for backend in getattr(settings, "TASKS", {}).values()):
-        autodiscover_modules("tasks")
+    for alias, backend in getattr(settings, "TASKS", {}).items():
+        if "anvilmq." in backend.get("BACKEND", ""):
+            import_string(f"{TASKS_PACKAGE}.task_backends")[alias]  # Creating the backend registers its queues.
+            autodiscover_modules("tasks")
     if not any(isinstance(middleware, DjangoMiddleware) for middleware in app.middleware):
         # Make it the outermost middleware, because others may also use the database.
         app.middleware.insert(0, DjangoMiddleware())
@@ -67,7 +71,17 @@ def add_on_commit(
         TypeError: An option is unknown or has the wrong type.
         ValueError: An option has an invalid value.
     """
+    require_job(job)
     transaction.on_commit(job._add_later(args, options), using=using, robust=robust)  # noqa: SLF001
+
+
+def require_job(job: object) -> None:
+    """Raise TypeError for anything but an AnvilMQ job, such as a Django task."""
+    if not isinstance(job, JobRef):
+        raise TypeError(
+            f"job must be defined with app.job or app.ref, got {type(job).__name__}. For a Django task, set"
+            ' "outbox": True in the OPTIONS of its backend, and call its enqueue method.'
+        )
 
 
 class DjangoMiddleware(Middleware):

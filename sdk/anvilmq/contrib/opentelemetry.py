@@ -54,11 +54,15 @@ class OpenTelemetryMiddleware(Middleware):
             headers: dict[str, str] = {}
             propagate.inject(headers)
             # The broker requires lowercase names, but some propagators, such as AWS X-Ray, use mixed case.
-            call.headers.update({name.lower(): value for name, value in headers.items()})
-            if len(call.headers.get("baggage", "")) > _MAX_BAGGAGE_BYTES:
+            headers = {name.lower(): value for name, value in headers.items()}
+            if len(baggage := headers.pop("baggage", "")) > _MAX_BAGGAGE_BYTES:
                 # Baggage from an incoming request must not push the job over the broker's header limit.
-                del call.headers["baggage"]
                 span.add_event("anvilmq.baggage_dropped")
+            else:
+                # Members that other middleware has just set are newer than any that this job inherited.
+                own = call.headers.get("baggage", "")
+                call.add_baggage(f"{baggage},{own}")
+            call.headers.update(headers)
             try:
                 yield
             except Exception as error:
@@ -89,6 +93,10 @@ class OpenTelemetryMiddleware(Middleware):
         elapsed = timedelta(seconds=job._attempt.definition.app.client.clock.monotonic() - job._attempt.started_at)  # noqa: SLF001
         with self._attempt_span(job, datetime.now(UTC) - elapsed) as span:
             _record_failure(span, job, error)
+
+    def outbox_poll(self) -> contextlib.AbstractContextManager[object]:
+        # The default sampler follows the parent, so the relay's queries are not recorded.
+        return trace.use_span(trace.NonRecordingSpan(trace.SpanContext(1, 1, is_remote=False)))
 
     def flush(self) -> None:
         # Only the SDK's provider buffers spans. The API's default provider has no such method.

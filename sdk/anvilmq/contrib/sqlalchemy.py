@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+import sys
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, Final, TypeVar, Unpack
 
 import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 from sqlalchemy.util import await_only
-from sqlalchemy.util.concurrency import in_greenlet
 
 from anvilmq import outbox
 from anvilmq.app import Anvil
@@ -90,21 +90,49 @@ class _Table:
         self._table = table
         self._engine = engine
 
-    def fetch(self, limit: int, now_ms: int) -> list[outbox.Row]:
-        row, other = self._table.c, self._table.alias().c
-        ready = row.lane.not_in(sa.select(other.lane).where(other.retry_at_ms > now_ms))
+    def fetch_new(self, limit: int, *, except_queues: Collection[str] = (), newest: bool = False) -> list[outbox.Row]:
+        row = self._table.c
+        others = [row.queue.not_in(except_queues)] if except_queues else []
+        return self._fetch(limit, [row.retry_at_ms == 0, *others], [row.id.desc() if newest else row.id])
+
+    def fetch_due(self, limit: int, now_ms: int) -> list[outbox.Row]:
+        row = self._table.c
+        return self._fetch(limit, [row.retry_at_ms.between(1, now_ms)], [row.retry_at_ms, row.id])
+
+    def find_earlier(self, rows: Sequence[outbox.Row]) -> dict[str, tuple[int, int]]:
+        other, ids = self._table.c, [row.id for row in rows]
+        query = sa.select(other.lane, sa.func.min(other.id), sa.func.max(other.retry_at_ms)).group_by(other.lane)
+        query = query.where(other.id < max(ids), other.lane.in_({row.lane for row in rows}), other.id.not_in(ids))
         with self._engine.connect() as connection:
-            rows = connection.execute(sa.select(row.id, row.lane, row.job).where(ready).order_by(row.id).limit(limit))
-            return list(map(outbox.Row._make, rows))
+            return {lane: (first_id, retry_at_ms) for lane, first_id, retry_at_ms in connection.execute(query)}
+
+    def measure(self) -> tuple[int, int, outbox.Row | None]:
+        row = self._table.c
+        with self._engine.connect() as connection:
+            counts = connection.execute(sa.select(sa.func.count(), sa.func.count(sa.func.nullif(row.retry_at_ms, 0))))
+            total, postponed = counts.one()
+        return total, postponed, next(iter(self._fetch(1, [], [row.id])), None)
 
     def delete(self, ids: Sequence[int]) -> None:
-        with self._engine.begin() as connection:
-            connection.execute(self._table.delete().where(self._table.c.id.in_(ids)))
+        self._change(self._table.delete(), ids)
 
-    def postpone(self, row_id: int, error: str, retry_at_ms: int) -> None:
+    def postpone(self, ids: Sequence[int], error: str, retry_at_ms: int) -> None:
+        self._change(self._table.update().values(error=error, retry_at_ms=retry_at_ms), ids)
+
+    def _fetch(self, limit: int, conditions: Sequence[Any], order: Sequence[Any]) -> list[outbox.Row]:
+        row = self._table.c
+        query = sa.select(row.id, row.lane, row.job, row.queue).where(*conditions).order_by(*order).limit(limit)
+        with self._engine.connect() as connection:
+            return list(map(outbox.Row._make, connection.execute(query)))
+
+    def _change(self, statement: sa.Delete | sa.Update, ids: Sequence[int]) -> None:
+        key = self._table.c.id
         with self._engine.begin() as connection:
-            row = self._table.update().where(self._table.c.id == row_id)
-            connection.execute(row.values(error=error, retry_at_ms=retry_at_ms))
+            if connection.dialect.name in ("mysql", "mariadb"):
+                # For a list of keys, InnoDB may scan the table and wait for the rows of open transactions.
+                connection.execute(statement.where(key == sa.bindparam("key")), [{"key": row_id} for row_id in ids])
+            else:
+                connection.execute(statement.where(key.in_(ids)))
 
     def disconnect(self) -> None:
         """The engine's pool replaces broken connections by itself."""
@@ -152,7 +180,13 @@ class _PendingAdds:
             adds = self.adds if self._committed else []
             self.adds, self._committed = [], False
             for _, add in adds:
-                await_only(asyncio.to_thread(add)) if in_greenlet() else add()
+                await_only(asyncio.to_thread(add)) if _in_async_session() else add()
+
+
+def _in_async_session() -> bool:
+    """Return whether an AsyncSession is running this code. SQLAlchemy does not install greenlet for sync sessions."""
+    greenlet = sys.modules.get("greenlet")
+    return greenlet is not None and type(greenlet.getcurrent()).__module__.startswith("sqlalchemy.")
 
 
 def _ancestry(transaction: SessionTransaction | None) -> Iterator[SessionTransaction]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from anvilmq.admin import Admin
 from anvilmq_proto.v1.job_service_pb2 import ErrorGroup, JobFilter, ListJobsRequest
@@ -11,15 +11,22 @@ from anvilmq_proto.v1.job_service_pb2 import ErrorGroup, JobFilter, ListJobsRequ
 async def fetch_all(admin: Admin, job_filter: JobFilter, on_page: Callable[[int], object] = int) -> list[ErrorGroup]:
     """Return the groups of all matching jobs, largest first. `on_page` receives the number of jobs in each page."""
     request = ListJobsRequest(filter=job_filter, group_errors=True, scan_limit=1_000)
-    groups: dict[str, ErrorGroup] = {}
+    groups: list[ErrorGroup] = []
     while True:
         page = await admin.list_jobs(request)
         on_page(sum(map(size_of, page.error_groups)))
-        for group in page.error_groups:
-            groups[group.pattern] = _merge(groups.get(group.pattern), group)
+        groups = combine([*groups, *page.error_groups])
         if not page.next_page_token:
-            return sorted(groups.values(), key=size_of, reverse=True)
+            return groups
         request.page_token = page.next_page_token
+
+
+def combine(parts: Iterable[ErrorGroup]) -> list[ErrorGroup]:
+    """Merge the groups that have the same pattern, and return them largest first."""
+    groups: dict[str, ErrorGroup] = {}
+    for group in parts:
+        groups[group.pattern] = _merge(groups.get(group.pattern), group)
+    return sorted(groups.values(), key=size_of, reverse=True)
 
 
 def size_of(group: ErrorGroup) -> int:
@@ -33,4 +40,6 @@ def _merge(first: ErrorGroup | None, second: ErrorGroup) -> ErrorGroup:
     later.failed_count += earlier.failed_count
     later.retrying_count += earlier.retrying_count
     later.first_at_ms = min(later.first_at_ms, earlier.first_at_ms)
+    later.queues[:] = sorted({*earlier.queues, *later.queues})[:10]
+    later.names[:] = sorted({*earlier.names, *later.names})[:10]
     return later

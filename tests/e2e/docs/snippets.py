@@ -31,9 +31,10 @@ class Command(NamedTuple):
     output: str
 
 
-def read(document: str) -> list[Snippet]:
-    """Return the code blocks of a page, given its path relative to the repository root."""
+def read(document: str, start: str = "", end: str | None = None) -> list[Snippet]:
+    """Return the code blocks of a page, given its path relative to the repository root and optionally two headings."""
     text = (ROOT / document).read_text(encoding="utf-8")
+    text = text[text.index(start) : end and text.index(end)]
     return [Snippet(language, title, body) for language, title, body in _FENCE.findall(text)]
 
 
@@ -63,6 +64,14 @@ class Shell:
         for process in reversed(self._running):
             os.killpg(process.pid, signal.SIGTERM)
             assert process.wait(_TIMEOUT_S) == 0, f"{process.args!r} exited with {process.returncode}"
+
+    def follow(self, snippet: Snippet) -> None:
+        """Save a file block or run a console block. `sh` blocks are illustrations and are not run."""
+        if snippet.language in {"python", "yaml"} and snippet.title:
+            self.write(snippet)
+        elif snippet.language == "console":
+            for command in commands(snippet):
+                self.leave_running(command.line) if snippet.title else self.type(command)
 
     def write(self, snippet: Snippet) -> None:
         (self._directory / snippet.title).write_text(snippet.text, encoding="utf-8")

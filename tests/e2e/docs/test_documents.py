@@ -90,17 +90,9 @@ def test_broker_flags_in_guides_exist(document: str, broker_help: str) -> None:
 
 
 def _follow(shell: Shell, snippet: Snippet, http: str) -> None:
-    """Save a file block or run a console block. `sh` blocks are illustrations and are not run."""
-    if snippet.language in {"python", "yaml"} and snippet.title:
-        shell.write(snippet)
-    elif snippet.language == "console" and snippet.title:
-        [command] = snippets.commands(snippet)
-        shell.leave_running(command.line)
-        if command.line.startswith("anvilmq-broker"):
-            _wait_ready(http)
-    elif snippet.language == "console":
-        for command in snippets.commands(snippet):
-            shell.type(command)
+    shell.follow(snippet)
+    if snippet.title and snippet.text.startswith("$ anvilmq-broker"):
+        _wait_ready(http)
 
 
 def _wait_ready(http: str) -> None:

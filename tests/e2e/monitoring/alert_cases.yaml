@@ -144,3 +144,19 @@ tests:
     exp_samples:
     - {labels: '{alertname="AnvilMQBackupOld", namespace="overdue"}', value: 1}
     - {labels: '{alertname="AnvilMQBackupFailing", namespace="broken"}', value: 1}
+
+- name: AnvilMQOutboxStuck needs an old row, and AnvilMQOutboxHasNoRelay needs every relay to be gone
+  interval: 1m
+  input_series:
+  - {series: 'anvilmq_outbox_oldest_row_age_seconds{namespace="stuck", pod="a"}', values: 0+60x30}
+  - {series: 'anvilmq_outbox_oldest_row_age_seconds{namespace="busy", pod="a"}', values: 10x30}
+  - {series: 'anvilmq_outbox_rows{namespace="scaled", pod="a"}', values: 0+0x5 stale}
+  - {series: 'anvilmq_outbox_rows{namespace="replaced", pod="a"}', values: 0+0x5 stale}
+  - {series: 'anvilmq_outbox_rows{namespace="replaced", pod="b"}', values: _x7 0+0x23}
+  promql_expr_test:
+  - {eval_time: 6m, expr: *firing, exp_samples: []}
+  - eval_time: 15m
+    expr: *firing
+    exp_samples:
+    - {labels: '{alertname="AnvilMQOutboxStuck", namespace="stuck"}', value: 1}
+    - {labels: '{alertname="AnvilMQOutboxHasNoRelay", namespace="scaled"}', value: 1}

@@ -25,6 +25,8 @@ BROKERS, OPERATOR = "PodMonitor/anvilmq-broker", "PodMonitor/anvilmq-operator"
 POSTGRES_ONLY = {"anvilmq_leader", "anvilmq_replica_ready", "anvilmq_database_available"}
 RELOADED_FILES_ONLY = {"anvilmq_file_reload_failed"}
 """The tests in tests/e2e/failover check these metrics."""
+RELAYS_ONLY = {"anvilmq_outbox_rows", "anvilmq_outbox_oldest_row_age_seconds"}
+"""tests/e2e/processes/test_outbox_relay.py checks these metrics."""
 SCHEDULER = """
 apiVersion: anvilmq.io/v1alpha1
 kind: JobScheduler
@@ -107,7 +109,10 @@ def test_every_dashboard_query_and_alert_input_returns_data(broker, query, manif
             expressions.append(f"count by ({label}) ({selector}) unless on ({label}) vector(0)")
     for rule in manifests[RULES]["spec"]["groups"][0]["rules"]:
         expressions += (
-            set(re.findall(r"\b(?:up|anvilmq_\w+)(?:\{.*?\})?", rule["expr"])) - POSTGRES_ONLY - RELOADED_FILES_ONLY
+            set(re.findall(r"\b(?:up|anvilmq_\w+)(?:\{.*?\})?", rule["expr"]))
+            - RELAYS_ONLY
+            - POSTGRES_ONLY
+            - RELOADED_FILES_ONLY
         )
 
     commands = Commands(broker.url, tmp_path)

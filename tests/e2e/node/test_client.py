@@ -28,6 +28,13 @@ async def test_python_and_node_workers_complete_one_flow(broker_url):
     assert json.loads(output) == {"total": {"Σ": 25}}
 
 
+def test_fetch_errors_form_one_group_per_cause(broker_url):
+    run("node", PROGRAMS / "fetch-errors.js", ANVILMQ_URL=broker_url)
+    with Anvil(broker_url) as app:
+        groups = app.queue("fetch").error_groups_sync()
+    assert sorted((*group.names, group.failed) for group in groups) == [("dropped", 3), ("garbled", 3), ("refused", 3)]
+
+
 def test_mutual_tls_and_token_files(tmp_path):
     for name in ("server", "client"):
         pair = self_signed(name, "localhost")

@@ -170,17 +170,51 @@ def test_an_idle_producer_closes_the_stream(app, monkeypatch):
     assert app.ref("idle", "job").add_sync(0).state_sync() == "waiting"
 
 
-def test_adds_use_the_io_loop_if_grpcio_has_changed(app, monkeypatch):
-    monkeypatch.setattr(direct, "cygrpc", None)
+class Without:
+    """Hides one attribute of a grpcio object and of the events that it returns."""
+
+    def __init__(self, target, hidden):
+        self._target, self._hidden = target, hidden
+
+    def __getattr__(self, name):
+        if name in self._hidden:
+            raise AttributeError(name)
+        value = getattr(self._target, name)
+        return (lambda: Without(value(), self._hidden)) if name == "next_event" else value
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "version",
+        "SendInitialMetadataOperation",
+        "SendMessageOperation",
+        "operate",
+        "tag",
+        "batch_operations",
+        "operate-cancel",
+    ],
+)
+def test_adds_use_the_io_loop_if_grpcio_has_changed(app, monkeypatch, change):
+    read, hidden = direct.GrpcioDirectStream._read, change.split("-")
+
+    def read_changed_call(stream):
+        stream._call = Without(stream._call, hidden)
+        read(stream)
+
+    monkeypatch.setattr(direct.GrpcioDirectStream, "_read", read_changed_call)
+    monkeypatch.setattr(direct, "cygrpc", Without(direct.cygrpc, hidden))
+    if change == "version":
+        monkeypatch.setattr(direct.grpc, "__version__", "1.999.0")
     count = 0
     while app.client.adds._direct._is_supported:
-        app.ref("changed", "job").add_sync(count)
+        app.ref(change, "job").add_sync(count)
         count += 1
         time.sleep(0.01)
 
-    app.ref("changed", "job").add_sync(count)
+    app.ref(change, "job").add_sync(count)
 
-    assert stored_payloads(app, "changed") == list(range(count + 1))
+    assert stored_payloads(app, change) == list(range(count + 1))
 
 
 def test_a_busy_producer_can_fork_and_exit(broker):

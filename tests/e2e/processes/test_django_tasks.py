@@ -9,6 +9,9 @@ INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "anvilmq
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db", "TEST": {"NAME": "test-db"}}}
 TASKS = {"default": {
     "BACKEND": "anvilmq.contrib.django_tasks.AnvilBackend", "QUEUES": ["default", "urgent"], "OPTIONS": {"app": "shop.app"}
+}, "atomic": {
+    "BACKEND": "anvilmq.contrib.django_tasks.AnvilBackend", "QUEUES": ["orders"],
+    "OPTIONS": {"app": "shop.app", "outbox": True, "attempt_timeout": "10s"},
 }}
 """,
     "shop/__init__.py": "from anvilmq import Anvil\napp = Anvil()",
@@ -19,6 +22,7 @@ tasks, signals, exceptions = (importlib.import_module(package + name) for name i
 """,
     "shop/tasks.py": """
 from django.contrib.auth.models import User
+import anvilmq, time
 from shop.compat import tasks
 
 order = []
@@ -34,19 +38,36 @@ async def divide(number):
 @tasks.task
 def record(name):
     order.append(name)
+
+@tasks.task(backend="atomic", queue_name="orders")
+def end(how):
+    class Local(Exception): ...
+    if how == "hang":
+        job = anvilmq.current_job()
+        while not job.cancelled:
+            time.sleep(0.01)
+    elif how != "well":
+        raise {"exit": SystemExit, "local": Local, "fail": anvilmq.Fail}[how]("no")
 """,
+    "shop/emails.py": "from shop.compat import tasks\n@tasks.task\ndef remind():\n    return 'reminded'",
+    "outside.py": "raise SystemError('a job name must not import this module')",
     "tests.py": """
+import sys
 from datetime import timedelta
+from unittest import mock
+from django.db import transaction
+from django.utils.translation import gettext_lazy
+import anvilmq
+from anvilmq._testing import handler_waits
 from django.contrib.auth.models import User
 from django.test import TestCase
 from anvilmq import testing
 from anvilmq.contrib import django, django_outbox
 from shop import app
-from shop.compat import exceptions, signals
+from shop.compat import exceptions, signals, tasks
 
 django.setup(app)
-assert len(app.registry) == 6
-from shop.tasks import divide, greet, order, record
+from shop.tasks import divide, end, greet, order, record
 relay = django_outbox.add_relay(app)
 
 @app.job(queue="mail")
@@ -82,11 +103,55 @@ class Tests(TestCase):
         assert [result.status for result in results] == finished == ["FAILED", "SUCCESSFUL"]
         assert [error.exception_class for error in results[0].errors] == [ZeroDivisionError]
 
+    def test_task_in_any_module_of_an_installed_app_is_imported_on_demand(self):
+        assert "shop.emails" not in sys.modules
+        names = ("shop.emails.remind", "shop.emails.gone", "shop.gone.remind", "shop.app", "outside.task")
+        handles = [app.ref("default", name).add_sync({"args": [], "kwargs": {}}) for name in names]
+        self.env.run_until_idle()
+        assert [handle.state_sync() for handle in handles] == ["completed"] + ["delayed"] * 4
+        assert tasks.default_task_backend.get_result(handles[0].id).return_value == "reminded"
+
+    def test_outbox_task_follows_the_transaction(self):
+        with self.assertRaises(KeyError), transaction.atomic():
+            rolled_back = end.enqueue("well")
+            raise KeyError
+        result = end.enqueue("well")
+        assert (end.get_result(result.id).status, end.get_result(result.id).args) == ("READY", ["well"])
+        assert (len(app.relays), relay.flush()) == (1, 1)
+        self.env.run_until_idle()
+        stored = end.get_result(result.id)
+        assert (stored.status, stored.enqueued_at) == ("SUCCESSFUL", result.enqueued_at)
+        with self.assertRaises(exceptions.TaskResultDoesNotExist):
+            end.get_result(rolled_back.id)
+        with self.assertRaisesMessage(TypeError, '"outbox": True'):
+            django.add_on_commit(end, "well")
+
+    @mock.patch.object(handler_waits, "HANDLER_WAIT_S", 0.5)
+    def test_every_ending_has_an_importable_error_and_one_signal(self):
+        finished = []
+        def receive(task_result, **_):
+            finished.append((task_result.id, task_result.status, task_result.errors[0].exception_class))
+        signals.task_finished.connect(receive)
+        expected = {"exit": SystemExit, "local": Exception, "fail": anvilmq.Fail, "hang": TimeoutError}
+        results = {end.enqueue(how).id: error for how, error in expected.items()}
+        relay.flush()
+        self.env.advance("11s")
+        assert finished == [(task_id, "FAILED", error) for task_id, error in results.items()]
+        for task_id, error in results.items():
+            assert [item.exception_class for item in end.get_result(task_id).errors] == [error]
+        cancelled = record.enqueue(1)
+        app.ref("default", "any").handle(cancelled.id).cancel_sync()
+        stored = record.get_result(cancelled.id)
+        assert (stored.errors[0].exception_class, stored.enqueued_at) == (anvilmq.JobCancelled, cancelled.enqueued_at)
+        assert stored.enqueued_at == self.env.now
+
+    def test_lazy_text_is_accepted_in_a_payload(self):
+        handle = app.ref("other", "send").add_sync({"subject": gettext_lazy("Welcome")})
+        assert handle.info_sync().payload == {"subject": "Welcome"}
+
     def test_higher_priority_runs_first(self):
-        app.queue("default").pause_sync()
         for priority in (-100, 0, 100):
             record.using(priority=priority).enqueue(priority)
-        app.queue("default").resume_sync()
         self.env.run_until_idle()
         assert order == [100, 0, -100]
 
@@ -112,4 +177,4 @@ def test_django_runs_tasks_and_jobs_in_its_test_cases(tmp_path):
     with Shell(tmp_path, {"DJANGO_SETTINGS_MODULE": "settings"}) as shell:
         for name, text in FILES.items():
             shell.write(Snippet("python", name, text))
-        shell.type(Command("python -m django test tests 2>&1", "…Ran 5 tests…OK…"))
+        shell.type(Command("python -m django test tests 2>&1", "…Ran 9 tests…OK…"))

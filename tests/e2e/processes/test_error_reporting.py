@@ -2,12 +2,15 @@
 
 import json
 import signal
+import subprocess
+import sys
 
 import pytest
 
 from anvilmq import Anvil, JobFailed
 from tests.e2e.processes.test_isolation import Shop, until
 from tests.support.broker_process import BrokerProcess
+from tests.support.job_logs import log_lines
 
 HANDLERS = """
 import asyncio, ctypes, json, logging, os, time
@@ -130,6 +133,7 @@ async def test_sentry_receives_each_permanent_failure_once_in_its_own_scope(shop
     assert first["contexts"]["anvilmq"]["attempt"] == 2
     assert first["exception"]["values"][-1]["stacktrace"]["frames"][-1]["function"] == "charge"
     assert ("user" in second, "plan" in second["tags"], "ada" in json.dumps(second["breadcrumbs"])) == (False,) * 3
+    assert first["contexts"]["trace"]["trace_id"] != second["contexts"]["trace"]["trace_id"]
     assert logged["logentry"]["message"] == "stock is low"
     assert timed_out["exception"]["values"][-1]["type"] == "TimeoutError"
     assert "sleep_async" in json.dumps(timed_out["exception"])
@@ -142,6 +146,62 @@ async def test_sentry_receives_crashed_and_killed_attempts(shop):
         await until(lambda: len(records(shop)) >= 2)
     reported = [(event["tags"]["anvilmq.job"], event["exception"]["values"][-1]["type"]) for event in records(shop)]
     assert reported == [("crash", "HandlerCrashed"), ("hold_gil", "TimeoutError")]
+
+
+SENTRY_TRACES = """
+import json, time, sentry_sdk, sqlalchemy as sa
+from anvilmq import Anvil, testing
+from anvilmq.contrib.opentelemetry import OpenTelemetryMiddleware
+from anvilmq.contrib.sentry import SentryMiddleware
+from anvilmq.contrib.sqlalchemy import Outbox
+
+sent = []
+
+class Collector(sentry_sdk.transport.Transport):
+    def capture_envelope(self, envelope):
+        for item in envelope.items:
+            body = json.loads(item.get_bytes())
+            if item.type == "span":
+                sent.extend(["span", span["name"], span["trace_id"]] for span in body["items"])
+            elif item.type in ("event", "transaction"):
+                kind = "error" if item.type == "event" else "span"
+                sent.append([kind, body["transaction"], body["contexts"]["trace"]["trace_id"]])
+
+sentry_sdk.init("http://key@127.0.0.1:1/1", transport=Collector, traces_sample_rate=1.0)
+app = Anvil()
+app.add_middleware(SentryMiddleware())
+app.add_middleware(OpenTelemetryMiddleware())
+
+@app.job(queue="mail", max_attempts=1)
+def send():
+    raise ValueError
+
+with testing.env_sync(app) as env:
+    for trace in "aab":
+        with sentry_sdk.isolation_scope():
+            request = sentry_sdk.continue_trace({"sentry-trace": f"{trace * 32}-{'c' * 16}-1"})
+            with sentry_sdk.start_transaction(request) if request else sentry_sdk.start_span(name="request"):
+                send.add_sync(idempotency_key=trace)
+    env.run_until_idle()
+    engine, polls = sa.create_engine("sqlite:///shop.db"), []
+    outbox = Outbox(sa.MetaData())
+    relay = outbox.add_relay(app, engine)
+    with SentryMiddleware().outbox_poll():
+        outbox.table.create(engine)
+    sa.event.listen(engine, "before_cursor_execute", lambda *_: polls.append(1))
+    with relay.running():
+        while len(polls) < 5:
+            time.sleep(0.01)
+sentry_sdk.flush()
+print(json.dumps(sorted(item for item in sent if item[1] == "send" or "outbox" in item[1])))
+"""
+
+
+def test_sentry_puts_a_job_in_the_trace_of_its_request_and_ignores_relay_polls(tmp_path):
+    output = subprocess.check_output([sys.executable, "-c", SENTRY_TRACES], cwd=tmp_path, timeout=100)
+    assert json.loads(output.splitlines()[-1]) == [
+        [kind, "send", trace * 32] for kind in ("error", "span") for trace in "ab"
+    ]
 
 
 async def test_crash_keeps_earlier_spans_and_gets_its_own(shop):
@@ -179,3 +239,35 @@ async def test_flags_override_the_applications_logging_which_overrides_the_defau
     output = worker.errors.read_text()
     assert [text for text in present if text not in output] == []
     assert absent not in output
+
+
+CALLBACKS = """
+from anvilmq import JobLogHandler
+
+logging.getLogger().addHandler(JobLogHandler())
+logging.getLogger("shop").addHandler(JobLogHandler())
+
+def decline(job, args):
+    logging.getLogger("shop").warning("declining %s", args)
+    raise KeyError
+
+for function in (decline, crash.fn, hold_gil.fn):
+    app.job(
+        queue="QUEUE",
+        name=f"{function.__name__}-with-callback",
+        max_attempts=1,
+        on_final_failure=lambda job, args, error: save([args, type(error).__name__]),
+    )(function)
+"""
+
+
+async def test_isolated_handler_gets_one_failure_callback_and_one_copy_of_each_log_record(shop):
+    with shop.worker("--isolation", "process", source=HANDLERS + CALLBACKS) as worker:
+        await fail(shop, "decline-with-callback", 1)
+        await fail(shop, "crash-with-callback", 2)
+        await fail(shop, "hold_gil-with-callback", 3, attempt_timeout="1s")
+        await until(lambda: len(records(shop)) >= 3)
+    assert records(shop) == [[1, "KeyError"], [2, "HandlerCrashed"], [3, "TimeoutError"]]
+    (declined,) = await shop.job("decline-with-callback").jobs()
+    assert await log_lines(shop.app, declined.id) == [("warning", "declining 1")]
+    assert "declining 1" in worker.errors.read_text()

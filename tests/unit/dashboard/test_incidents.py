@@ -22,6 +22,15 @@ async def test_retrying_jobs_make_a_queue_fail_with_their_error(site):
     assert "<b>refused" not in (await site.http.get("/errors")).text
 
 
+async def test_overview_shows_the_most_frequent_error_and_errors_name_their_jobs(site):
+    await site.add("hooks", count=8)
+    await site.work("hooks", 3, error="OperationalError: down", retry_after_ms=300_000)
+    await site.work("hooks", 2, error="OperationalError: down")
+    await site.work("hooks", 3, error="HTTPError: HTTP 429", retry_after_ms=300_000)
+    assert "The most frequent of 2 errors is: OperationalError: down" in await site.read("/")
+    assert " in hooks" in await site.read("/errors")
+
+
 async def test_overview_shows_the_job_that_failed_last(site):
     late = await site.add("mail", delay_ms=3_600_000)
     await site.add_failed("mail", error="Old: error")

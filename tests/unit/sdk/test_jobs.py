@@ -64,7 +64,7 @@ def test_duplicate_definition_is_rejected() -> None:
 
 def test_invalid_handler_signature_is_rejected() -> None:
     with pytest.raises(TypeError, match="must accept"):
-        Anvil().job(queue="images")(cast("Any", lambda job: None))
+        Anvil().job(queue="images")(cast("Any", lambda *arguments: None))
     with pytest.raises(TypeError, match="must accept"):
         Anvil().job(queue="images")(cast("Any", lambda job, args, more: None))
     Anvil().job(queue="images", name="one")(cast("Any", lambda job, args, more=1: None))

@@ -6,31 +6,57 @@ import re
 from functools import lru_cache
 from typing import Final
 
-_MAX_LENGTH: Final = 200
+_MAX_READ: Final = 700
+_MAX_LENGTH: Final = 250
 _TYPE: Final = re.compile(r"[A-Za-z_][\w.]*(?:: |$)")
 _VARYING: Final = re.compile(
     r"""
-    (?<!\w)(?:'[^']*'|"[^"]*")  # Quoted text.
-    | [\w@.+-]*\w  # A word, which is replaced only if it contains a digit or an @.
+    (?<![\w@.+/-])(?:
+        (?P<quoted>b?(?:'[^']*+'|"[^"]*+"))
+        | (?:[a-z][a-z0-9+]*+://|/(?=[\w?]))[^\s'"]*[^\s'":,.)]  # A URL or an absolute path.
+        | [\w.-]++/(?=[^\s/]*+/|[^\s.]*+\.\w)[^\s'"]*[^\s'":,.)]  # A relative path or an object key.
+        | (?<=url:\ )/
+    )
+    | (?<![\w@.+-])(?=[\w.+-]*[\d@])(?P<word>[\w@.+-]*\w)  # A word with a digit or an @.
     """,
     re.VERBOSE,
 )
-_KEPT: Final = re.compile(r"[^\d@'\"]+")
-_CODE_PREFIX: Final = re.compile(r"(?:http|status|code|errno|error)\W{0,3}$", re.IGNORECASE)
+_CODE_PREFIX: Final = re.compile(r"(?:http|status|code|errno|error|occurred)\W{0,3}$", re.IGNORECASE)
+_CODE_TUPLE: Final = re.compile(r"\(\d{3,4}, b?['\"]")
+"""The start of an SMTP reply or a MySQL error."""
+_CODE_SUFFIX: Final = re.compile(r",| [A-Z]")
+_CLASS_PATH: Final = re.compile(r"[a-z_]\w*(?:\.\w+)*\.[A-Z][a-z]+[A-Z][A-Za-z]+")
+_NAME_PREFIX: Final = re.compile(r"\b(?:constraint|relation|column|table|attribute|module named) $")
+_QUOTED_CODE: Final = re.compile(r"\[(?:Errno -?\d+|SSL: \w+)\]|^['\"][1-5]\d\d [A-Z][A-Za-z -]*['\"]$")
+_MORE_RECIPIENTS: Final = re.compile(r"(\*: \(\d{3}, \*\))(?:, \1)+")
 
 
 @lru_cache(maxsize=256)
 def pattern_of(error: str) -> str:
-    """Return the first line of an error with * in place of quoted text, addresses, identifiers and numbers.
+    """Return the first line of an error with * in place of quoted text, addresses, paths, identifiers and numbers.
 
-    The exception type is kept. So are error codes, because a 404 and a 503 call for different actions.
+    Exception types and the names of things in a schema are kept. So are error codes, because a 404 and a 503 call for
+    different actions.
     """
-    line = error[:_MAX_LENGTH].partition("\n")[0]
+    line = error[:_MAX_READ].partition("\n")[0]
     message_start = match.end() if (match := _TYPE.match(line)) else 0
+    pattern = line[:message_start] + _VARYING.sub(_generalize, line[message_start:])
+    return _MORE_RECIPIENTS.sub(r"\1", pattern)[:_MAX_LENGTH] or "*"
 
-    def generalize(word: re.Match[str]) -> str:
-        text, start = word[0], word.start()
-        is_code = text.isdecimal() and len(text) <= 3 and _CODE_PREFIX.search(line, max(0, start - 10), start)
-        return text if start < message_start or is_code or _KEPT.fullmatch(text) else "*"
 
-    return _VARYING.sub(generalize, line) or "*"
+def _generalize(part: re.Match[str]) -> str:
+    text, message, start = part[0], part.string, part.start()
+    if part["quoted"]:
+        if _NAME_PREFIX.search(message, max(0, start - 14), start):
+            return re.sub(r"\d+", "*", text)
+        return code[0] if (code := _QUOTED_CODE.search(text)) else "*"
+    if not part["word"]:
+        return "*"
+    if not text.lstrip("-").isdecimal():
+        return text if _CLASS_PATH.fullmatch(text) else "*"
+    if start and _CODE_TUPLE.match(message, start - 1):
+        return text
+    is_http_status = start == 0 and len(text) == 3 and _CODE_SUFFIX.match(message, 3)
+    return (
+        text if is_http_status or (len(text) <= 3 and _CODE_PREFIX.search(message, max(0, start - 11), start)) else "*"
+    )

@@ -300,6 +300,8 @@ class ErrorGroup(msgspec.Struct, array_like=True):
     last_job: JobRef
     failed: int = 0
     retrying: int = 0
+    queues: set[str] = set()
+    names: set[str] = set()
 
 
 class JobPage(msgspec.Struct, frozen=True, array_like=True, tag=152):

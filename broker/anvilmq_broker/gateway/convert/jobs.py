@@ -68,6 +68,8 @@ def error_group_message(group: ErrorGroup) -> job_service_pb2.ErrorGroup:
         last_at_ms=group.last_at_ms,
         last_error=group.last_error,
         last_job_id=format_job_id(group.last_job),
+        queues=sorted(group.queues),
+        names=sorted(group.names),
     )
 
 

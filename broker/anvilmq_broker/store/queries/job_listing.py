@@ -25,6 +25,7 @@ _RECORDS_PER_LOAD: Final = 100
 _MAX_SEARCHED_PAYLOAD_BYTES: Final = 8 << 10
 _PREVIEW_BYTES: Final = 120
 _MAX_ERROR_GROUPS: Final = 1_000
+_MAX_NAMES_PER_GROUP: Final = 10
 
 
 def list_jobs(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPage:
@@ -85,6 +86,9 @@ def _group_errors(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> J
                 pattern_of(error),
             )
             group = groups.setdefault(pattern, ErrorGroup(pattern, at_ms, at_ms, error, ref))
+            for seen, value in ((group.queues, job.queue), (group.names, job.name)):
+                if len(seen) < _MAX_NAMES_PER_GROUP:
+                    seen.add(value)
             group.failed += job.terminal
             group.retrying += not job.terminal
             group.first_at_ms = min(group.first_at_ms, at_ms)

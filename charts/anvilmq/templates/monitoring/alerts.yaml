@@ -74,6 +74,20 @@ spec:
       annotations:
         summary: Runs of scheduler {{ $scheduler }} in {{ $namespace }} are failing.
         description: Run `kubectl anvilmq -n {{ $namespace }} job list --state failed` to see the errors.
+    - alert: AnvilMQOutboxStuck
+      expr: max by (namespace) (anvilmq_outbox_oldest_row_age_seconds) > 300
+      for: 2m
+      labels: {severity: warning}
+      annotations:
+        summary: An outbox in {{ $namespace }} has rows that are not reaching the broker.
+        description: Look for outbox_failed and outbox_row_rejected in the relay's log, or read the table's error column.
+    - alert: AnvilMQOutboxHasNoRelay
+      expr: max by (namespace) (max_over_time(anvilmq_outbox_rows[1d])) unless on (namespace) anvilmq_outbox_rows
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: An outbox in {{ $namespace }} no longer has a relay, so its new jobs will not start.
+        description: Keep one worker running, or run `anvilmq outbox relay`.
     - alert: AnvilMQConnectionsExhausted
       expr: anvilmq_connections >= 0.9 * anvilmq_connection_limit
       for: 5m

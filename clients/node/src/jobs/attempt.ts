@@ -188,7 +188,7 @@ export class Attempt implements Sized {
   fail(thrown: unknown, retry: Retry): void {
     this.error = toError(thrown);
     const error = {
-      type: truncate(toText(this.error.name), MAX_MESSAGE_LENGTH),
+      type: truncate(typeOf(this.error), MAX_MESSAGE_LENGTH),
       message: truncate(toText(this.error.message), MAX_MESSAGE_LENGTH),
       stack: truncate(stackWithCauses(this.error), MAX_STACK_LENGTH),
     };
@@ -267,6 +267,12 @@ function stackWithCauses(error: Error): string {
     }
   }
   return [...chain].map(({ stack = "" }) => toText(stack)).join("\nCaused by: ");
+}
+
+/** Adds the code of the error's cause, because `fetch` reports every network problem as "fetch failed". */
+function typeOf(error: Error): string {
+  const code = (error.cause as { code?: unknown } | null | undefined)?.code;
+  return typeof code === "string" ? `${toText(error.name)} [${code}]` : toText(error.name);
 }
 
 function toText(value: unknown): string {

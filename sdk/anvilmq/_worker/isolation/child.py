@@ -137,6 +137,7 @@ class _Child:
             monotonic=time.monotonic,
             middleware=app.middleware,
             run_task=lambda coroutine: event_loop.run_until_done(self._loop.create_task(coroutine)),
+            is_child=True,
         )
 
     def listen(self, connection: Connection) -> None:
@@ -208,7 +209,7 @@ class _Child:
         await self._executor.run(attempt)
 
     def _find_handler(self, delivery: wire.Delivery, module: str) -> Any:
-        if self._app.registry.find(delivery.queue, delivery.name) is None:
+        if self._app.registry.get(delivery.queue, delivery.name) is None:
             importlib.import_module(module)
         if definition := self._app.registry.find(delivery.queue, delivery.name):
             return definition

@@ -101,15 +101,20 @@ def connect(app: Anvil, connection: Connection) -> None:
 
 def load_app(target: str) -> Anvil:
     """Import an app given as "module:name". Raises UsageError if it is missing or has no jobs."""
+    app = import_app(target)
+    if not len(app.registry):
+        remedy = "use the module that defines the handlers, or import that module from this one"
+        raise exits.UsageError("MODULE:APP", f"{target} has no jobs; {remedy}")
+    return app
+
+
+def import_app(target: str) -> Anvil:
     module_name, separator, name = target.partition(":")
     if not module_name or not separator or not name:
         raise exits.UsageError("MODULE:APP", f"expected an import path such as shop.jobs:app, got {target!r}")
     module = _import(module_name)
     app = getattr(module, name, None)
     if isinstance(app, Anvil):
-        if not len(app.registry):
-            remedy = "use the module that defines the handlers, or import that module from this one"
-            raise exits.UsageError("MODULE:APP", f"{target} has no jobs; {remedy}")
         return app
     apps = sorted(key for key, value in vars(module).items() if isinstance(value, Anvil))
     remedy = f"try {module_name}:{apps[0]}" if apps else "create one with anvilmq.Anvil()"

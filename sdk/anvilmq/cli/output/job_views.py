@@ -65,6 +65,8 @@ def error_group_view(now_ms: int) -> View[ErrorGroup]:
             Column("RETRYING", lambda group: str(group.retrying_count)),
             Column("FIRST", lambda group: time_text.age(group.first_at_ms, now_ms)),
             Column("LAST", lambda group: time_text.age(group.last_at_ms, now_ms)),
+            Column("QUEUES", lambda group: ",".join(group.queues)),
+            Column("NAMES", lambda group: ",".join(group.names)),
             Column("LAST JOB", lambda group: group.last_job_id, wide=True),
             Column("PATTERN", lambda group: group.pattern),
         ),

@@ -13,6 +13,7 @@ import msgspec
 
 from anvilmq._worker.logs import JobFields
 from anvilmq.cli.output.terminal import escape_controls
+from anvilmq.job_logs import JobLogHandler
 
 if TYPE_CHECKING:
     from typing import TextIO
@@ -40,7 +41,7 @@ def configured(stream: TextIO, level: LogLevel | None, log_format: LogFormat | N
     for existing in list(root.handlers):
         if type(existing) is logging.StreamHandler and (log_format or _has_basic_format(existing)):
             root.removeHandler(existing)
-    if log_format or not root.handlers:
+    if log_format or all(isinstance(existing, JobLogHandler) for existing in root.handlers):
         root.addHandler(handler)
     if level:
         root.setLevel(level.upper())

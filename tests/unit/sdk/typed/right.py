@@ -112,3 +112,26 @@ async def recur() -> None:
 async def serve() -> None:
     async with app, app.worker(queues=["images"], concurrency=8, pools={"pdf": 2}):
         pass
+
+
+@app.job(queue="images")
+async def sweep() -> int:
+    return 1
+
+
+@app.job(queue="images")
+def measure(args: Resize) -> int:
+    return args.width
+
+
+@app.job(queue="images")
+def identify(job: Job) -> str:
+    return job.id
+
+
+async def use_short_handlers() -> None:
+    assert_type(await sweep.add(), Handle[int])
+    assert_type(await sweep(), int)
+    assert_type(measure.add_sync(Resize("u")), Handle[int])
+    assert_type(measure(Resize("u")), int)
+    assert_type(identify.spec(priority=1), Spec[str])

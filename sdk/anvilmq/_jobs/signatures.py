@@ -1,0 +1,88 @@
+"""Checks a handler's signature, which can omit the job, the payload or both."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import logging
+import re
+import typing
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from anvilmq._codec import type_hints
+from anvilmq._jobs.durable import DurableCalls
+
+_log = logging.getLogger("anvilmq")
+
+
+class Signature(NamedTuple):
+    """Whether a handler takes the job, and the name of its payload parameter if it has one."""
+
+    takes_job: bool
+    payload_name: str | None
+
+    @property
+    def is_complete(self) -> bool:
+        return self.takes_job and self.payload_name is not None
+
+    def adapt(self, fn: Callable[..., Any]) -> Callable[[Any, Any], Any]:
+        """Return a function that takes `(job, args)` and calls the handler."""
+        if self.is_complete:
+            return fn
+        wanted = slice(0 if self.takes_job else 1, 2 if self.payload_name else 1)
+        return functools.wraps(fn)(lambda *arguments: fn(*arguments[wanted]))
+
+
+def positional(fn: Callable[..., Any]) -> list[inspect.Parameter]:
+    kinds = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+    return [parameter for parameter in type_hints.signature(fn).parameters.values() if parameter.kind in kinds]
+
+
+def read(fn: Callable[..., Any]) -> Signature:
+    """Return a handler's signature. Raise TypeError if a worker could not call it."""
+    kinds, name = inspect.Parameter, getattr(fn, "__qualname__", fn)
+    parameters = type_hints.signature(fn).parameters.values()
+    named = positional(fn)
+    others = named[2:]
+    if len(named) < 2:
+        others = [item for item in parameters if item.kind in {kinds.VAR_POSITIONAL, kinds.KEYWORD_ONLY}]
+    if any(item.default is kinds.empty for item in others):
+        raise TypeError(
+            f"{name} must accept (job, args), (job), (args) or no arguments. Pass several values in one dataclass or"
+            " dictionary."
+        )
+    if not named:
+        return Signature(False, None)
+    if len(named) == 1:
+        return Signature(True, None) if _is_job(fn, named[0]) else Signature(False, named[0].name)
+    if not _may_be_a_job(named[0]):
+        _log.warning(
+            "handler_signature_suspicious: %s receives the Job as %r and the whole payload as %r. Define it as"
+            " (job: Job, args), and pass several values in one dataclass or dictionary.",
+            name,
+            named[0].name,
+            named[1].name,
+        )
+    return Signature(True, named[1].name)
+
+
+def _is_job(fn: Callable[..., Any], parameter: inspect.Parameter) -> bool:
+    """Decide by the annotation, or by the name if there is none. An application can have its own class named Job."""
+    if parameter.annotation is parameter.empty:
+        return parameter.name.lstrip("_") == "job"
+    try:
+        annotation = type_hints.resolve(fn, parameter.name, "")
+    except TypeError:  # It is imported only for type checking, or is defined later.
+        text = getattr(parameter.annotation, "__forward_arg__", parameter.annotation)
+        return re.fullmatch(r"['\"]?(anvilmq\.)?Job['\"]?", str(text)) is not None
+    if annotation is Any:
+        return parameter.name.lstrip("_") == "job"
+    members = (annotation, *typing.get_args(annotation))
+    return any(type(member) is type and issubclass(member, DurableCalls) for member in members)
+
+
+def _may_be_a_job(parameter: inspect.Parameter) -> bool:
+    if parameter.annotation is parameter.empty:
+        return re.search(r"^_|^j$|job|task|self|ctx|context", parameter.name) is not None
+    return re.search(r"Job|\bAny\b|\bobject\b", str(parameter.annotation)) is not None

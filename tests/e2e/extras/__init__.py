@@ -1,0 +1,1 @@
+"""Each extra, installed alone."""
