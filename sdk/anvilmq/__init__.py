@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from anvilmq.errors import PayloadTooLarge as PayloadTooLarge
     from anvilmq.errors import QueueFull as QueueFull
     from anvilmq.errors import ScheduleInvalid as ScheduleInvalid
+    from anvilmq.errors import StepFailed as StepFailed
     from anvilmq.errors import TemplateNotFound as TemplateNotFound
     from anvilmq.errors import Unavailable as Unavailable
     from anvilmq.errors import WaitTimeout as WaitTimeout
@@ -63,9 +64,11 @@ if TYPE_CHECKING:
     from anvilmq.jobs import JobRef as JobRef
     from anvilmq.jobs import Spec as Spec
     from anvilmq.middleware import Middleware as Middleware
+    from anvilmq.options import StepOptions as StepOptions
     from anvilmq.options import exponential as exponential
     from anvilmq.options import fixed as fixed
     from anvilmq.outcomes import AwaitChildren as AwaitChildren
+    from anvilmq.outcomes import CancelRequested as CancelRequested
     from anvilmq.outcomes import Fail as Fail
     from anvilmq.outcomes import Release as Release
     from anvilmq.outcomes import Retry as Retry
@@ -100,6 +103,7 @@ _MODULES = {
         "PayloadTooLarge",
         "QueueFull",
         "ScheduleInvalid",
+        "StepFailed",
         "TemplateNotFound",
         "Unavailable",
         "WaitTimeout",
@@ -112,8 +116,8 @@ _MODULES = {
     "job_logs": ("JobLogHandler",),
     "jobs": ("JobDef", "JobRef", "Spec"),
     "middleware": ("Middleware",),
-    "options": ("exponential", "fixed"),
-    "outcomes": ("AwaitChildren", "Fail", "Release", "Retry"),
+    "options": ("StepOptions", "exponential", "fixed"),
+    "outcomes": ("AwaitChildren", "CancelRequested", "Fail", "Release", "Retry"),
     "groups": ("Group", "GroupInfo"),
     "queues": ("Queue", "QueueInfo"),
     "rate_limits": ("RateLimit",),

@@ -87,32 +87,46 @@ class BulkActions:
         request = RedriveJobsRequest(filter=job_filter(self.name, options), failed_in=failed_in)
         return self._run_action_sync(request, options)
 
-    async def promote_jobs(self, **options: Unpack[FilterOptions]) -> ActionResult:
+    async def promote_jobs(self, *, include_sleeping: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
         """Make the matching delayed jobs due now. `states` is ignored.
 
         Args:
+            include_sleeping: Also end the sleeps of durable handlers.
             **options: See `FilterOptions`.
         """
-        return await self._run_action(PromoteJobsRequest(filter=job_filter(self.name, options)), options)
+        return await self._run_action(
+            PromoteJobsRequest(filter=job_filter(self.name, options), include_sleeping=include_sleeping), options
+        )
 
-    def promote_jobs_sync(self, **options: Unpack[FilterOptions]) -> ActionResult:
+    def promote_jobs_sync(self, *, include_sleeping: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
         """Blocking version of `promote_jobs`, for code that is not running in an event loop."""
         forbid_on_loop("promote_jobs")
-        return self._run_action_sync(PromoteJobsRequest(filter=job_filter(self.name, options)), options)
+        return self._run_action_sync(
+            PromoteJobsRequest(filter=job_filter(self.name, options), include_sleeping=include_sleeping), options
+        )
 
-    async def cancel_jobs(self, *, reason: str = "", **options: Unpack[FilterOptions]) -> ActionResult:
+    async def cancel_jobs(
+        self, *, reason: str = "", force: bool = False, **options: Unpack[FilterOptions]
+    ) -> ActionResult:
         """Cancel the matching jobs. `states` defaults to all unfinished states.
 
         Args:
             reason: A message of up to 1 KiB to store with each job.
+            force: Skip or stop the compensation of durable handlers.
             **options: See `FilterOptions`.
         """
-        return await self._run_action(CancelJobsRequest(filter=job_filter(self.name, options), reason=reason), options)
+        return await self._run_action(
+            CancelJobsRequest(filter=job_filter(self.name, options), reason=reason, force=force), options
+        )
 
-    def cancel_jobs_sync(self, *, reason: str = "", **options: Unpack[FilterOptions]) -> ActionResult:
+    def cancel_jobs_sync(
+        self, *, reason: str = "", force: bool = False, **options: Unpack[FilterOptions]
+    ) -> ActionResult:
         """Blocking version of `cancel_jobs`, for code that is not running in an event loop."""
         forbid_on_loop("cancel_jobs")
-        return self._run_action_sync(CancelJobsRequest(filter=job_filter(self.name, options), reason=reason), options)
+        return self._run_action_sync(
+            CancelJobsRequest(filter=job_filter(self.name, options), reason=reason, force=force), options
+        )
 
     async def delete_jobs(self, *, force: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
         """Delete the matching jobs and their descendants. `states` is required.

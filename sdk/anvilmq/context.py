@@ -13,7 +13,9 @@ from anvilmq import flows
 from anvilmq._codec import option_values
 from anvilmq._jobs import flow_calls
 from anvilmq._jobs.attempts import Attempt, Cause
+from anvilmq._jobs.branches import IN_STEP
 from anvilmq._jobs.durable import DurableCalls
+from anvilmq._jobs.durable_waits import Received as Received  # noqa: PLC0414
 from anvilmq._jobs.specs import Spec, enqueuing, require_children
 from anvilmq._jobs.stubs import stub_attempt
 from anvilmq._producer.running_job import RUNNING_JOB
@@ -97,8 +99,12 @@ class Job(DurableCalls):
 
     @property
     def attempt(self) -> int:
-        """The attempt number, starting at 1. Expired leases and releases do not increase it."""
-        return self._attempt.delivery.attempt
+        """The attempt number, starting at 1. Expired leases and releases do not increase it.
+
+        Inside a step, it also counts the step's failed tries.
+        """
+        step, number = IN_STEP.get(), self._attempt.delivery.attempt
+        return int(max(number, step.number)) if step is not None and step.attempt is self._attempt else number
 
     @property
     def max_attempts(self) -> int:
@@ -107,7 +113,9 @@ class Job(DurableCalls):
 
     @property
     def is_last(self) -> bool:
-        """Whether this is the last attempt."""
+        """Whether this is the last attempt or, inside a step, the step's last try."""
+        if (step := IN_STEP.get()) is not None and step.attempt is self._attempt and self._run.saves_outcomes:
+            return bool(step.number >= step.max_tries)
         return self.attempt >= self.max_attempts
 
     @property
@@ -363,11 +371,12 @@ class Job(DurableCalls):
         Args:
             **fields: Values for `id`, `last_progress`, `cause` or any field of the `Delivery` message, such as `queue`,
                 `attempt` and `labels`. `children` maps each child's key to its result, or to the exception that it
-                failed with. It also supplies the outcomes of `call`. `signals` maps each signal's name to its value.
+                failed with. It also supplies the outcomes of `call`. `signals` maps each signal's name to its value, and
+                `messages` maps each message name to a list of values.
 
         Returns:
             A job that records progress, log lines and step results. Read them with `anvilmq.testing.reports`. Its
-            sleeps end immediately, and its waits for other signals time out.
+            sleeps end immediately, its other waits time out, and its steps are not retried.
         """
         return cls(stub_attempt(**fields))
 

@@ -308,7 +308,7 @@ class FlowChildExists(AlreadyExists):
 
 
 class SignalExists(AlreadyExists):
-    """The job has already received this signal with another value."""
+    """The job has already received this signal, or a message with this ID, with another value."""
 
     reason = "SIGNAL_EXISTS"
 
@@ -493,6 +493,22 @@ class JobFailed(JobEnded):
 
 class JobCancelled(JobEnded):
     """The job was cancelled, or expired before it started."""
+
+
+class StepFailed(AnvilError):
+    """A step failed with an exception whose class cannot be rebuilt from its saved form.
+
+    Attributes:
+        step: The name of the step.
+        error_type: The name of the exception's class.
+        error_message: The exception's message.
+    """
+
+    def __init__(self, step: str, error_type: str, error_message: str) -> None:
+        super().__init__(f"step {step!r} failed: {error_type}: {error_message}")
+        self.step = step
+        self.error_type = error_type
+        self.error_message = error_message
 
 
 class WaitTimeout(AnvilError, TimeoutError):

@@ -161,11 +161,12 @@ class FlowHandle(Generic[R]):
         forbid_on_loop("tree")
         return read_tree(self._client.run(flow_calls.get_tree, self.id, depth, max_children).result())
 
-    async def cancel(self, reason: str = "") -> int:
+    async def cancel(self, reason: str = "", *, force: bool = False) -> int:
         """Cancel every unfinished job in the flow, without applying `on_failure` policies.
 
         Args:
             reason: A message of up to 1 KiB to store with the jobs.
+            force: Skip or stop the compensation of durable handlers.
 
         Returns:
             The number of jobs cancelled or asked to stop. It can be too low if the request had to be retried.
@@ -173,12 +174,12 @@ class FlowHandle(Generic[R]):
         Raises:
             FlowNotFound: The flow does not exist.
         """
-        return await self._client.run(flow_calls.cancel, self.id, reason)
+        return await self._client.run(flow_calls.cancel, self.id, reason, force)
 
-    def cancel_sync(self, reason: str = "") -> int:
+    def cancel_sync(self, reason: str = "", *, force: bool = False) -> int:
         """Blocking version of `cancel`, for code that is not running in an event loop."""
         forbid_on_loop("cancel")
-        return self._client.run(flow_calls.cancel, self.id, reason).result()
+        return self._client.run(flow_calls.cancel, self.id, reason, force).result()
 
     async def retry(self, *, reset_attempts: bool = False) -> int:
         """Retry every failed or cancelled job in the flow, children first.

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import math
+import secrets
 from datetime import datetime
 from typing import Any, Final, Generic, Literal, TypedDict, TypeVar, Unpack, cast
 
@@ -26,6 +28,8 @@ from anvilmq.tooling import job_reasons, proto_values
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
 R = TypeVar("R")
+
+_log: Final = logging.getLogger("anvilmq.producer")
 
 MatchedBy = Literal["receipt", "deduplication", "custom_id"]
 
@@ -53,7 +57,7 @@ class Wait(msgspec.Struct, frozen=True):
         pending_children: The number of children that the job is waiting for.
         holder_state: "failed" or "cancelled" if a child with the "block_parent" policy blocks the job. Retry or delete
             that child to continue.
-        checkpoints: The sleeps, signals and calls that a suspended job is waiting for.
+        checkpoints: The sleeps, signals, messages, calls and step retries that a suspended job is waiting for.
         steps: In a graph, the names of up to 10 steps that the job is waiting for, or the name of its signal.
     """
 
@@ -70,7 +74,7 @@ class Wait(msgspec.Struct, frozen=True):
 
 
 class SentSignal(msgspec.Struct, frozen=True):
-    """The result of sending a signal.
+    """The result of sending a signal or a message.
 
     Attributes:
         job_id: The job that received it.
@@ -170,24 +174,25 @@ class Handle(Generic[R]):
         forbid_on_loop("why")
         return self._ref.app.client.run(self._why).result()
 
-    async def cancel(self, reason: str = "") -> State:
+    async def cancel(self, reason: str = "", *, force: bool = False) -> State:
         """Cancel the job. A finished job is left unchanged.
 
         Args:
             reason: A message of up to 1 KiB to store with the job.
+            force: Skip or stop the compensation of a handler that has called `Job.compensate_on_cancel`.
 
         Returns:
-            The job's state after the call. A running job stays "active" until its worker stops it.
+            The job's state after the call. A job stays unfinished until its worker has stopped it, or has compensated.
 
         Raises:
             JobNotFound: The job does not exist.
         """
-        return await self._ref.app.client.run(self._cancel, reason)
+        return await self._ref.app.client.run(self._cancel, reason, force)
 
-    def cancel_sync(self, reason: str = "") -> State:
+    def cancel_sync(self, reason: str = "", *, force: bool = False) -> State:
         """Blocking version of `cancel`, for code that is not running in an event loop."""
         forbid_on_loop("cancel")
-        return self._ref.app.client.run(self._cancel, reason).result()
+        return self._ref.app.client.run(self._cancel, reason, force).result()
 
     async def retry(self, *, reset_attempts: bool = False, restart: bool = False) -> State:
         """Run a finished job again.
@@ -257,6 +262,15 @@ class Handle(Generic[R]):
         forbid_on_loop("signal")
         return send_signal(self._ref.app, job_service_pb2.SignalJobRequest(job_id=self.id, name=name), value).result()
 
+    async def send(self, name: str, value: object = True, *, message_id: str | None = None) -> SentSignal:
+        """Send a message to the job. See `Anvil.send`."""
+        return await send_signal(self._ref.app, message_request(name, message_id, job_id=self.id), value)
+
+    def send_sync(self, name: str, value: object = True, *, message_id: str | None = None) -> SentSignal:
+        """Blocking version of `send`, for code that is not running in an event loop."""
+        forbid_on_loop("send")
+        return send_signal(self._ref.app, message_request(name, message_id, job_id=self.id), value).result()
+
     async def result(self, *, timeout: Duration | None = None) -> R:
         """Wait for the job to finish. The wait continues through broker outages.
 
@@ -293,14 +307,17 @@ class Handle(Generic[R]):
         job = await get_job(client, self.id)
         return _read_wait(job.wait) if job.HasField("wait") else None
 
-    async def _cancel(self, client: Client, reason: str) -> State:
-        request = job_service_pb2.CancelJobRequest(job_id=self.id, reason=reason)
+    async def _cancel(self, client: Client, reason: str, force: bool) -> State:
+        request = job_service_pb2.CancelJobRequest(job_id=self.id, reason=reason, force=force)
         return state_of((await client.call(job_service_pb2.CancelJobResponse, request)).state)
 
     async def _retry(self, client: Client, reset_attempts: bool, restart: bool) -> State:
         request = job_service_pb2.RetryJobRequest(job_id=self.id, reset_attempts=reset_attempts, restart=restart)
         # Send this only once. A repeat would be rejected if the first request had restarted the job.
-        return state_of((await Admin(client.transport()).retry_job(request)).state)
+        response = await Admin(client.transport()).retry_job(request)
+        if response.later_steps:
+            _log.warning("retry_after_later_steps: job %s: %s", self.id, job_reasons.later_steps(response.later_steps))
+        return state_of(response.state)
 
     def _update_request(self, changes: JobChanges) -> job_service_pb2.UpdateJobRequest:
         if not changes or changes.keys() - JobChanges.__annotations__.keys():
@@ -331,11 +348,20 @@ async def _update(client: Client, request: job_service_pb2.UpdateJobRequest) -> 
     return state_of((await Admin(client.transport()).update_job(request)).job.state)
 
 
+def message_request(name: str, message_id: str | None, **target: Any) -> job_service_pb2.SignalJobRequest:
+    """Build the request for a message. A generated ID makes it safe to repeat after a connection error."""
+    if message_id is not None and not message_id:
+        raise ValueError("message_id: must not be empty. Omit it to generate one.")
+    return job_service_pb2.SignalJobRequest(name=name, message_id=message_id or secrets.token_hex(12), **target)
+
+
 def send_signal(app: App, request: job_service_pb2.SignalJobRequest, value: object) -> Reply[SentSignal]:
     encoder = CheckedEncoder("payload", "a signal", lambda: type(value), strict=False)
     request.value, request.content_type = encoder.encode(value, app.codec)
 
     async def send(client: Client) -> SentSignal:
+        if request.message_id:
+            await client.require({"sending a message": "durable_outcomes"}, CALL_S)
         response = await client.send(job_service_pb2.SignalJobResponse, request, CALL_S)
         return SentSignal(response.job_id, response.existing, response.late)
 

@@ -55,14 +55,17 @@ class AttemptInfo(msgspec.Struct, frozen=True):
 
 
 class Checkpoint(msgspec.Struct, frozen=True):
-    """A saved step, a wait or a received signal of a durable handler.
+    """A saved step or failure, a wait, or a received signal or message of a durable handler.
 
     Attributes:
-        kind: "step", "sleep", "signal_wait", "call" or "signal".
-        status: "pending", "done" or "timed_out".
+        kind: "step", "step_failure", "sleep", "signal_wait", "message_wait", "any_wait", "call", "signal", "message",
+            "compensation" or "late_branch".
+        status: "pending", "done", "timed_out" or "failed".
         due_at: When a sleep ends, or a wait for a signal times out.
-        signal: The name of the signal that a wait is for.
+        signal: The name of a message, or of the signal or message that a wait is for.
         child_job_id: The job that a call added.
+        tries: The number of a step's failed tries.
+        error: Why a step or call failed, or why a message was set aside.
     """
 
     kind: str
@@ -72,6 +75,10 @@ class Checkpoint(msgspec.Struct, frozen=True):
     due_at: datetime | None
     signal: str | None
     child_job_id: str | None
+    started_at: datetime | None = None
+    ended_at: datetime | None = None
+    tries: int = 0
+    error: str = ""
 
 
 class ErrorGroup(msgspec.Struct, frozen=True):
@@ -305,8 +312,12 @@ def read_checkpoint(checkpoint: types_pb2.Checkpoint) -> Checkpoint:
         status=proto_values.enum_name(types_pb2.CheckpointStatus, checkpoint.status),
         created_at=proto_values.to_datetime(checkpoint.created_at_ms),
         due_at=proto_values.to_datetime(checkpoint.due_at_ms),
-        signal=checkpoint.signal or None,
+        signal=checkpoint.signal or next(iter(checkpoint.signals), None),
         child_job_id=checkpoint.child_job_id or None,
+        started_at=proto_values.to_datetime(checkpoint.started_at_ms),
+        ended_at=proto_values.to_datetime(checkpoint.ended_at_ms),
+        tries=checkpoint.tries,
+        error=proto_values.error_text(checkpoint.error),
     )
 
 

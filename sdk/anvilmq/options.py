@@ -43,6 +43,22 @@ class Backoff(msgspec.Struct, frozen=True):
     jitter: float | None = None
 
 
+class StepOptions(msgspec.Struct, frozen=True):
+    """The name of a step together with its own retry policy. Pass it to `Job.step` in place of the name.
+
+    Attributes:
+        name: A name of up to 128 bytes that is unique within the job.
+        max_attempts: The number of tries, including the first. Defaults to the job's `max_attempts`.
+        backoff: The delay between tries. Defaults to the job's backoff.
+        timeout: The time after which a try fails with `TimeoutError`. By default, there is no limit.
+    """
+
+    name: str
+    max_attempts: int | None = None
+    backoff: Backoff | None = None
+    timeout: Duration | None = None
+
+
 def fixed(delay: Duration, *, jitter: float | None = None) -> Backoff:
     """Return a backoff policy with the same delay before every retry.
 

@@ -3,8 +3,21 @@
 from __future__ import annotations
 
 from anvilmq import durations
-from anvilmq._jobs.replay import Suspended as Suspended  # noqa: PLC0414
 from anvilmq.durations import Duration
+
+
+class Suspended(BaseException):
+    """Stops a handler that must wait for a sleep, a signal or a call. The handler later runs again from the top.
+
+    It is not an `Exception`, so `except Exception` does not catch it. Let it propagate.
+    """
+
+
+class CancelRequested(BaseException):
+    """Raised by the current step or wait of a cancelled job whose handler has called `Job.compensate_on_cancel`.
+
+    It is not an `Exception`, so `except Exception` does not catch it. Undo the work in steps, and let it propagate.
+    """
 
 
 class Outcome(Exception):

@@ -516,6 +516,8 @@ class _DeadlockDetector(Loopback):
         remedy = 'The test clock is frozen, so call `env.advance("...")` before waiting for the result.'
         if signals := [wait.signal for wait in job.wait.checkpoints if wait.signal]:
             remedy = f"It is waiting for the signal {signals[0]!r}, so call `handle.signal({signals[0]!r})` first."
+        elif messages := [name for wait in job.wait.checkpoints for name in wait.signals]:
+            remedy = f"It is waiting for the message {messages[0]!r}, so call `handle.send({messages[0]!r})` first."
         return (
             f"{job.queue}/{job.name} {job_id} is {proto_values.enum_name(types.JobState, job.state)}{due} and no handler is running."
             f" {remedy}"

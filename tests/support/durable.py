@@ -1,16 +1,31 @@
 """Builds the store commands of durable handlers."""
 
 from anvilmq_broker.domain.messages.attempts import Settlement
-from anvilmq_broker.domain.messages.checkpoints import Kind, NewStep, NewWait, SaveSteps
+from anvilmq_broker.domain.messages.checkpoints import Details, Kind, NewStep, NewWait, SaveSteps, SendSignal, Status
 from anvilmq_broker.domain.messages.flows import MergeFlow
+from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.state import SettleOutcome
-from tests.support.bundles import lease
-from tests.support.trees import flat
+from tests.support.bundles import complete, fail, lease
+from tests.support.trees import flat, node
 
 
 def save(store, delivery, name, value=b"1"):
     """Save one step, and return its rejection if there is one."""
     return next(iter(store.send(SaveSteps([NewStep(lease(delivery), name, value)])).rejected), None)
+
+
+def record(store, delivery, kind, name, status=Status.DONE, message_id="", **details):
+    """Save an outcome other than the result of a step."""
+    item = NewStep(lease(delivery), name, b"", "", kind, status, Details(**details), message_id=message_id)
+    return store.send(SaveSteps([item]))
+
+
+def fail_step(store, delivery, name, tries=1, status=Status.FAILED):
+    return record(store, delivery, Kind.STEP_FAILURE, name, status, tries=tries)
+
+
+def for_message(name, message, timeout_ms=None):
+    return NewWait(Kind.MESSAGE_WAIT, name, timeout_ms, signals=(message,))
 
 
 def call(store, delivery, *children):
@@ -31,3 +46,26 @@ def for_signal(signal, timeout_ms=None, name=None):
 
 def for_call(name):
     return NewWait(Kind.CALL, name)
+
+
+def workload(store):
+    """Run each statement of durable handlers, for the tests that measure the cost of statements."""
+    job = store.add_one(queue="durable")
+    running = store.start("durable")
+    save(store, running, "first")
+    call(store, running, node("child", queue="called"))
+    store.settle(suspend(running, for_call("child"), for_signal("go"), sleep("nap", 5)))
+    yield "save a step and suspend"
+    store.settle(complete(store.start("called")))
+    store.send(SendSignal(job, "go"))
+    store.clock.advance(5)
+    store.settle(complete(store.start("durable")))
+    yield "wake and resume"
+    store.send(RetryJob(job, restart=True))
+    yield "restart"
+    running = store.start("durable")
+    fail_step(store, running, "charge")
+    store.settle(fail(running, non_retryable=True, discarded_failures=("charge",)))
+    store.send(RetryJob(job))
+    store.settle(complete(store.start("durable")))
+    yield "discard a failure"

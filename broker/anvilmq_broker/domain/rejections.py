@@ -59,9 +59,9 @@ def job_state(job: Job, wanted: str) -> Rejection:
     )
 
 
-def not_sleeping(job: Job) -> Rejection:
-    """Reject the promotion of a suspended job that has no sleep to end."""
-    text = "is waiting for a signal or a called job; run `anvilmq job why` to see which"
+def needed_by_workflow(job: Job) -> Rejection:
+    """Reject the bulk removal of a finished job whose caller or graph may still read its outcome."""
+    text = "belongs to a workflow that has not completed; remove it with `anvilmq job rm --force`"
     return _wrong_state("JOB_STATE", job, text, "job_id")
 
 
@@ -73,6 +73,11 @@ def suspended(job: Job) -> Rejection:
 def signal_exists(job: Job, name: str) -> Rejection:
     text = f"has already received the signal {name!r} with another value; use a new signal name"
     return _wrong_state("SIGNAL_EXISTS", job, text, "name")
+
+
+def message_exists(job: Job, message_id: str) -> Rejection:
+    text = f"has already received a different message with the ID {message_id!r}; use a new message ID"
+    return _wrong_state("SIGNAL_EXISTS", job, text, "message_id")
 
 
 def in_ordering_delay(job: Job) -> Rejection:

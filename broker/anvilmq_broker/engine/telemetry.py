@@ -83,6 +83,7 @@ class Telemetry:
             "action",
         )
         self._steps = Counter("anvilmq_steps_saved_total", "Step results that durable handlers saved.", "queue")
+        self._step_failures = Counter("anvilmq_step_failures_total", "Tries of steps that raised an error.", "queue")
         self._flows = Counter("anvilmq_flows_created_total", "Flows added.")
         self._flow_nodes = Counter("anvilmq_flow_nodes_created_total", "Jobs created as part of new flows.")
         self._parent_failures = Counter(
@@ -136,8 +137,8 @@ class Telemetry:
         self._administered.add((self._queues(effect.queue), effect.action), effect.count)
 
     def steps_saved(self, effect: protocol.StepsSaved) -> None:
-        """Count the step results that handlers saved."""
-        self._steps.add((self._queues(effect.queue),), effect.count)
+        """Count the results or failed tries of steps that handlers saved."""
+        (self._step_failures if effect.failed else self._steps).add((self._queues(effect.queue),), effect.count)
 
     def ticked(self, effect: protocol.Ticked) -> None:
         """Count scheduled runs and record how late they fired."""

@@ -30,5 +30,6 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "parent_ids",
     "priority_filters",
     "acknowledged_reports",
+    "durable_outcomes",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

@@ -192,10 +192,11 @@ class Administered(msgspec.Struct, frozen=True):
 
 
 class StepsSaved(msgspec.Struct, frozen=True):
-    """Counts the step results that handlers saved, for metrics."""
+    """Counts the results or the failed tries of steps that handlers saved, for metrics."""
 
     queue: str
     count: int
+    failed: bool = False
 
 
 class FlowsAdded(msgspec.Struct, frozen=True):

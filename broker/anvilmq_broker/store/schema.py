@@ -6,7 +6,7 @@ from typing import Final
 
 from anvilmq_broker.domain.jobs.checkpoints import NO_DEADLINE_MS
 from anvilmq_broker.domain.jobs.job import HELD
-from anvilmq_broker.domain.messages.checkpoints import Kind, Status
+from anvilmq_broker.domain.messages.checkpoints import Kind
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, SettleOutcome, State
 
 # Bits of the `jobs.traits` column.
@@ -35,9 +35,13 @@ CALLED: Final = 1 << 15
 """The job's parent called it, and must be woken when it finishes."""
 DURABLE: Final = 1 << 20
 """The job has checkpoints or signals."""
+COMPENSATES: Final = 1 << 21
+"""The job's handler runs again if the job is cancelled."""
+COMPENSATING: Final = 1 << 22
+"""The job has been cancelled, and is finishing its compensation."""
 GRAPH_SHIFT: Final = 24
 """The position of the four bits of `Job.graph_flags`."""
-NO_BULK_COMPLETION: Final = (0xFFFF | 0xF << GRAPH_SHIFT) & ~(
+NO_BULK_COMPLETION: Final = (0xFFFF | COMPENSATING | 0xF << GRAPH_SHIFT) & ~(
     DATED | RELATIVE_DELAY | RELATIVE_EXPIRY | SINGLETON | NODE | ATTEMPTS_SOURCE | TIMEOUT_SOURCE
 )
 """The bits that exclude a job from bulk completion."""
@@ -48,16 +52,15 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "FAIL_PARENT": ChildFailure.FAIL_PARENT,
     "REASON_COMPLETED": FinishReason.COMPLETED,
     "SETTLE_COMPLETE": SettleOutcome.COMPLETE,
-    "KIND_STEP": Kind.STEP,
+    "KIND_CALL": Kind.CALL,
+    "KIND_MESSAGE": Kind.MESSAGE,
     "KIND_SIGNAL": Kind.SIGNAL,
-    "WAIT_PENDING": Status.PENDING,
     "NO_DEADLINE": NO_DEADLINE_MS,
     "FLAG_DATED": DATED,
     "FLAG_RELATIVE_DELAY": RELATIVE_DELAY,
     "FLAG_RELATIVE_EXPIRY": RELATIVE_EXPIRY,
     "FLAG_HELD": HELD << GRAPH_SHIFT,
     "FLAG_NODE": NODE,
-    "FLAG_DURABLE": DURABLE,
     "FLAG_OWN_RETENTION": OWN_RETENTION,
     "FLAG_SUCCESSOR": SUCCESSOR,
     "FLAGS_NO_BULK_COMPLETION": NO_BULK_COMPLETION,

@@ -6,7 +6,7 @@ import { closeAfter, range, setup, until } from "./support";
 
 const HOUR = 3_600_000;
 
-test("a retry resumes after the saved steps, and a restart runs them again", async (t) => {
+test("a failed step is retried in place, and a restart runs every step again", async (t) => {
   const { queue, work } = setup(t);
   const ran: string[] = [];
   const seen: unknown[] = [];
@@ -20,7 +20,7 @@ test("a retry resumes after the saved steps, and a restart runs them again", asy
 
   assert.equal(await job.waitUntilFinished(), null);
   assert.deepEqual(ran, ["first", "second", "second"]);
-  assert.deepEqual(seen, Array(2).fill({ at: "1970-01-01T00:00:00.000Z" }));
+  assert.deepEqual(seen, [{ at: "1970-01-01T00:00:00.000Z" }]);
 
   await job.retry("completed", { restart: true });
   await job.waitUntilFinished();
@@ -106,8 +106,8 @@ const MISTAKES: [(job: Job) => unknown, RegExp][] = [
   [(job) => job.step("a", () => 1).then(() => job.sleep("a", 1)), /"a" has already been used/],
   [(job) => job.step("a", () => 1n), /result of step "a": must be serializable as JSON/],
   [(job) => job.step("a", () => "x".repeat(300_000)), /Store it elsewhere/],
-  [(job) => Promise.all(range(3).map((index) => job.step(`${index}`, () => "x".repeat(200_000)))), /limit|at most/],
-  [(job) => Promise.all(range(1001).map((index) => job.sleep(`${index}`, 1))), /1,?000/],
+  [(job) => Promise.all(range(11).map((index) => job.step(`${index}`, () => "x".repeat(200_000)))), /limit|at most/],
+  [(job) => Promise.all(range(2501).map((index) => job.sleep(`${index}`, 1))), /2,?500/],
   [(job) => job.step("a", () => job.sleep("b", 1)), /"b" cannot suspend the job inside step "a"/],
   [(job) => job.sleep("a", "7d" as never), /^duration: must be/],
   [(job) => job.waitForSignal("a", { timeot: 1 } as never), /timeot/],
@@ -131,4 +131,124 @@ test("the calls need a processor", async (t) => {
   for (const job of [added, claimed as Job]) {
     await assert.rejects(job.sleep("nap", 1), /job\.sleep is available only inside a worker's processor/);
   }
+});
+
+class GatewayError extends Error {
+  get isFinal(): boolean {
+    return true;
+  }
+}
+class Declined extends GatewayError {
+  constructor(readonly code: number) {
+    super(`declined with ${code}`);
+  }
+}
+
+function decline(): never {
+  throw new Declined(51);
+}
+
+test("every run sees a saved error with its class and its properties", async (t) => {
+  const { queue, work } = setup(t);
+  const seen: unknown[] = [];
+  work(async (job) => {
+    try {
+      await job.step({ name: "charge", attempts: 2, backoff: 0 }, () => seen.push("charge") && decline());
+    } catch (error) {
+      const classes = [TypeError, GatewayError, class Other extends Error {}, Declined].map(
+        (kind) => error instanceof kind,
+      );
+      const { message, code, isFinal } = error as Declined;
+      seen.push([classes, message, code, isFinal, job.isReplaying()]);
+      await job.sleep("nap", new Date(1));
+    }
+  });
+
+  await (await queue.add("job", {}, { attempts: 1 })).waitUntilFinished();
+
+  const error = [[false, true, false, true], "declined with 51", 51, true];
+  assert.deepEqual(seen, ["charge", "charge", [...error, false], [...error, true]]);
+});
+
+test("an uncaught failure ends the job after its siblings, and a manual retry repeats only that step", async (t) => {
+  const { queue, work } = setup(t);
+  const ran: string[] = [];
+  work((job) =>
+    Promise.all([
+      job.step({ name: "slow", timeout: 5 }, () => ran.push("slow") && ran.length <= 3 && sleep(500)),
+      job.step("healthy", () => ran.push("healthy") && sleep(100)),
+    ]),
+  );
+  const job = await queue.add("job", {}, { attempts: 2, backoff: 1 });
+
+  await assert.rejects(job.waitUntilFinished(), /step "slow" did not finish within its timeout/);
+  await job.retry();
+  await job.waitUntilFinished();
+
+  assert.deepEqual(ran, ["slow", "healthy", "slow", "slow"]);
+});
+
+test("each wait consumes one message, and a value that cannot be parsed is set aside", async (t) => {
+  const { queue, work } = setup(t);
+  const job = await queue.add("job", {});
+  for (const [messageId, value] of Object.entries({ a: 1, b: "text", c: 2 })) {
+    await job.sendMessage("approval", value, { messageId });
+    await job.sendMessage("approval", value, { messageId });
+  }
+  const parse = (value: unknown) => (typeof value === "number" ? value : assert.fail("not a number"));
+  work(async (job) => {
+    const values = [];
+    for (const index of range(3)) values.push(await job.receive(`answer-${index}`, "approval", { timeout: 1, parse }));
+    return [values, await job.waitForAny("decision", ["approve", "reject"])];
+  });
+
+  await job.sendSignal("reject", "no");
+
+  assert.deepEqual(await job.waitUntilFinished(), [[1, 2, null], { name: "reject", value: "no" }]);
+  assert.match((await queue.getJobLogs(job.id)).logs.join(), /not a number. It was set aside/);
+});
+
+test("a branch that is in ordinary I/O when the job suspends still sends its request", async (t) => {
+  const { queue, work } = setup(t);
+  work((job) =>
+    Promise.all([job.waitForSignal("reply"), sleep(200).then(() => job.step("ask", () => job.sendSignal("reply", 7)))]),
+  );
+
+  assert.equal((await (await queue.add("job", {})).waitUntilFinished())[0], 7);
+});
+
+test("a cancelled processor compensates, unless the cancellation is forced", async (t) => {
+  const { queue, work } = setup(t);
+  const released: unknown[] = [];
+  work(async (job) => {
+    await job.compensateOnCancel();
+    try {
+      await job.sleep("hold", HOUR);
+    } catch (error) {
+      await job.sleep("settle", 1);
+      await job.step("release", () => released.push([job.data, (error as AnvilError).reason]));
+      throw error;
+    }
+  });
+  for (const force of [true, false]) {
+    const job = await queue.add("job", force);
+    await until(() => job.isDelayed());
+    await job.cancel("changed plans", { force });
+    await assert.rejects(job.waitUntilFinished(), { reason: "JOB_CANCELLED" });
+  }
+
+  assert.deepEqual(released, [[false, "CANCEL_REQUESTED"]]);
+});
+
+test("concurrent calls wake their caller only a few times", async (t) => {
+  const { queue, queueName, work } = setup(t);
+  let runs = 0;
+  work((job) => {
+    if (job.name === "part") return job.data;
+    runs++;
+    return Promise.all(range(200).map((data) => job.call(`${data}`, { name: "part", queueName, data })));
+  });
+
+  assert.deepEqual(await (await queue.add("total", {})).waitUntilFinished(), range(200));
+  assert.ok(runs < 30, `${runs} runs`);
 });

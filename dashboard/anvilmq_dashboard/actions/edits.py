@@ -1,7 +1,8 @@
-"""Forms that change a queue's limits or a job's payload, or send a signal."""
+"""Forms that change a queue's limits or a job's payload, or send a signal or a message."""
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Mapping
 from typing import Final
 
@@ -25,9 +26,9 @@ _LIMITS: Final = {
 
 
 async def show_form(context: Context) -> Response:
-    return await context.choice("subject", {"queue": _limits_form, "job": _payload_form, "signal": _signal_form})(
-        context
-    )
+    return await context.choice(
+        "subject", {"queue": _limits_form, "job": _payload_form, "signal": _signal_form, "message": _signal_form}
+    )(context)
 
 
 async def _limits_form(context: Context) -> Response:
@@ -36,7 +37,9 @@ async def _limits_form(context: Context) -> Response:
 
 
 async def _signal_form(context: Context) -> Response:
-    return context.render("edit_signal.html", job_id=context.param("id"), signal=context.param("signal"))
+    # The form carries the message's ID, so submitting it twice sends one message.
+    fields = {"kind": context.param("subject"), "signal": context.param("signal"), "message_id": secrets.token_hex(12)}
+    return context.render("edit_signal.html", job_id=context.param("id"), **fields)
 
 
 async def _payload_form(context: Context) -> Response:
@@ -47,7 +50,9 @@ async def _payload_form(context: Context) -> Response:
 
 
 async def save(context: Context) -> Response:
-    apply = context.choice("subject", {"queue": _save_limits, "job": _save_payload, "signal": _send_signal})
+    apply = context.choice(
+        "subject", {"queue": _save_limits, "job": _save_payload, "signal": _send_signal, "message": _send_signal}
+    )
     return context.render("done.html", message=await apply(context, dict(await context.form())))
 
 
@@ -85,9 +90,11 @@ async def _save_payload(context: Context, form: Mapping[str, str]) -> str:
 async def _send_signal(context: Context, form: Mapping[str, str]) -> str:
     name = form.get("signal", "")
     request = job_api.SignalJobRequest(job_id=context.param("id"), name=name, value=_json(form, "value"))
+    if (kind := context.param("subject")) == "message":
+        request.message_id = form.get("message_id") or secrets.token_hex(12)
     if (await context.admin.signal_job(request)).late:
         return f"The wait for {name} had already timed out."
-    return f"Sent the signal {name}."
+    return f"Sent the {kind} {name}."
 
 
 def _json(form: Mapping[str, str], name: str) -> bytes:

@@ -34,7 +34,9 @@ def audit_reason(context: Context, verb: str) -> str:
 
 
 async def _retry_job(context: Context, job_id: str) -> str:
-    await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
+    response = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
+    if response.later_steps:
+        return f"The job will run again. These later steps had already run, and are not undone: {', '.join(response.later_steps)}."
     return "The job will run again."
 
 
@@ -59,7 +61,15 @@ async def _cancel_job(context: Context, job_id: str) -> str:
     )
     if response.ended_before:
         return "The job had already finished."
+    if response.signalled and response.state != types.JOB_STATE_ACTIVE:
+        return "The job will be cancelled when its handler has compensated."
     return "Asked the worker to stop the job." if response.signalled else "Cancelled the job."
+
+
+async def _stop_job(context: Context, job_id: str) -> str:
+    reason = audit_reason(context, "Cancelled")
+    await context.admin.cancel_job(job_api.CancelJobRequest(job_id=job_id, reason=reason, force=True))
+    return "Cancelled the job without waiting for its compensation."
 
 
 async def _delete_job(context: Context, job_id: str) -> str:
@@ -148,6 +158,10 @@ async def _describe_job_cancellation(context: Context) -> str:
     return f"Job {context.param('id')} will not run. If it is running, its worker will be asked to stop."
 
 
+async def _describe_job_stop(context: Context) -> str:
+    return f"Job {context.param('id')} will be cancelled now. The rest of its compensation will not run."
+
+
 async def _describe_job_deletion(context: Context) -> str:
     descendants = ""
     with suppress(errors.FlowNotFound):
@@ -215,6 +229,7 @@ ACTIONS: Final = {
     "redrive-job": Action(_redrive_job),
     "promote-job": Action(_promote_job),
     "cancel-job": Action(_cancel_job, _describe_job_cancellation),
+    "stop-job": Action(_stop_job, _describe_job_stop),
     "delete-job": Action(_delete_job, _describe_job_deletion),
     "retry-flow": Action(_retry_flow, _describe_flow_retry),
     "retry-step": Action(_retry_step, _describe_step_retry),

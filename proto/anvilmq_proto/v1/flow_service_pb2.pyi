@@ -265,12 +265,14 @@ class RetryFlowResponse(_message.Message):
     def __init__(self, retried_count: _Optional[int] = ...) -> None: ...
 
 class CancelFlowRequest(_message.Message):
-    __slots__ = ("flow_id", "reason")
+    __slots__ = ("flow_id", "reason", "force")
     FLOW_ID_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     flow_id: str
     reason: str
-    def __init__(self, flow_id: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
+    force: bool
+    def __init__(self, flow_id: _Optional[str] = ..., reason: _Optional[str] = ..., force: bool = ...) -> None: ...
 
 class CancelFlowResponse(_message.Message):
     __slots__ = ("cancelled_count", "signalled_count")

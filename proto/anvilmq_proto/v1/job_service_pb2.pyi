@@ -291,14 +291,16 @@ class UpdateJobResponse(_message.Message):
     def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ...) -> None: ...
 
 class CancelJobRequest(_message.Message):
-    __slots__ = ("job_id", "reason", "cascade")
+    __slots__ = ("job_id", "reason", "cascade", "force")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     CASCADE_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     reason: str
     cascade: bool
-    def __init__(self, job_id: _Optional[str] = ..., reason: _Optional[str] = ..., cascade: bool = ...) -> None: ...
+    force: bool
+    def __init__(self, job_id: _Optional[str] = ..., reason: _Optional[str] = ..., cascade: bool = ..., force: bool = ...) -> None: ...
 
 class CancelJobResponse(_message.Message):
     __slots__ = ("state", "signalled", "ended_before")
@@ -327,10 +329,12 @@ class RetryJobRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., reset_attempts: bool = ..., if_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., keep_attempts: bool = ..., lifo: bool = ..., restart: bool = ...) -> None: ...
 
 class RetryJobResponse(_message.Message):
-    __slots__ = ("state",)
+    __slots__ = ("state", "later_steps")
     STATE_FIELD_NUMBER: _ClassVar[int]
+    LATER_STEPS_FIELD_NUMBER: _ClassVar[int]
     state: _types_pb2.JobState
-    def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ...) -> None: ...
+    later_steps: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ..., later_steps: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RedriveJobRequest(_message.Message):
     __slots__ = ("job_id",)
@@ -361,7 +365,7 @@ class PromoteJobResponse(_message.Message):
     def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ...) -> None: ...
 
 class SignalJobRequest(_message.Message):
-    __slots__ = ("job_id", "key", "name", "value", "content_type")
+    __slots__ = ("job_id", "key", "name", "value", "content_type", "message_id")
     class KeyTarget(_message.Message):
         __slots__ = ("queue", "name", "idempotency_key")
         QUEUE_FIELD_NUMBER: _ClassVar[int]
@@ -376,12 +380,14 @@ class SignalJobRequest(_message.Message):
     NAME_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     CONTENT_TYPE_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     key: SignalJobRequest.KeyTarget
     name: str
     value: bytes
     content_type: str
-    def __init__(self, job_id: _Optional[str] = ..., key: _Optional[_Union[SignalJobRequest.KeyTarget, _Mapping]] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ...) -> None: ...
+    message_id: str
+    def __init__(self, job_id: _Optional[str] = ..., key: _Optional[_Union[SignalJobRequest.KeyTarget, _Mapping]] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., message_id: _Optional[str] = ...) -> None: ...
 
 class SignalJobResponse(_message.Message):
     __slots__ = ("job_id", "state", "existing", "late")
@@ -488,18 +494,20 @@ class RedriveJobsResponse(_message.Message):
     def __init__(self, redriven_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class PromoteJobsRequest(_message.Message):
-    __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues")
+    __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "include_sleeping")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     ALL_QUEUES_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_SLEEPING_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     limit: int
     dry_run: bool
     page_token: str
     all_queues: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ...) -> None: ...
+    include_sleeping: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., include_sleeping: bool = ...) -> None: ...
 
 class PromoteJobsResponse(_message.Message):
     __slots__ = ("promoted_count", "more", "next_page_token")
@@ -512,20 +520,22 @@ class PromoteJobsResponse(_message.Message):
     def __init__(self, promoted_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class CancelJobsRequest(_message.Message):
-    __slots__ = ("filter", "reason", "limit", "dry_run", "page_token", "all_queues")
+    __slots__ = ("filter", "reason", "limit", "dry_run", "page_token", "all_queues", "force")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     ALL_QUEUES_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     reason: str
     limit: int
     dry_run: bool
     page_token: str
     all_queues: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reason: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ...) -> None: ...
+    force: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reason: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., force: bool = ...) -> None: ...
 
 class CancelJobsResponse(_message.Message):
     __slots__ = ("cancelled_count", "signalled_count", "more", "next_page_token", "skipped_count")

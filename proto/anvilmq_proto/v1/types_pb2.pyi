@@ -122,6 +122,12 @@ class CheckpointKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CHECKPOINT_KIND_SIGNAL_WAIT: _ClassVar[CheckpointKind]
     CHECKPOINT_KIND_CALL: _ClassVar[CheckpointKind]
     CHECKPOINT_KIND_SIGNAL: _ClassVar[CheckpointKind]
+    CHECKPOINT_KIND_STEP_FAILURE: _ClassVar[CheckpointKind]
+    CHECKPOINT_KIND_MESSAGE: _ClassVar[CheckpointKind]
+    CHECKPOINT_KIND_MESSAGE_WAIT: _ClassVar[CheckpointKind]
+    CHECKPOINT_KIND_ANY_WAIT: _ClassVar[CheckpointKind]
+    CHECKPOINT_KIND_COMPENSATION: _ClassVar[CheckpointKind]
+    CHECKPOINT_KIND_LATE_BRANCH: _ClassVar[CheckpointKind]
 
 class CheckpointStatus(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -129,6 +135,7 @@ class CheckpointStatus(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CHECKPOINT_STATUS_PENDING: _ClassVar[CheckpointStatus]
     CHECKPOINT_STATUS_DONE: _ClassVar[CheckpointStatus]
     CHECKPOINT_STATUS_TIMED_OUT: _ClassVar[CheckpointStatus]
+    CHECKPOINT_STATUS_FAILED: _ClassVar[CheckpointStatus]
 
 class JobView(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -226,10 +233,17 @@ CHECKPOINT_KIND_SLEEP: CheckpointKind
 CHECKPOINT_KIND_SIGNAL_WAIT: CheckpointKind
 CHECKPOINT_KIND_CALL: CheckpointKind
 CHECKPOINT_KIND_SIGNAL: CheckpointKind
+CHECKPOINT_KIND_STEP_FAILURE: CheckpointKind
+CHECKPOINT_KIND_MESSAGE: CheckpointKind
+CHECKPOINT_KIND_MESSAGE_WAIT: CheckpointKind
+CHECKPOINT_KIND_ANY_WAIT: CheckpointKind
+CHECKPOINT_KIND_COMPENSATION: CheckpointKind
+CHECKPOINT_KIND_LATE_BRANCH: CheckpointKind
 CHECKPOINT_STATUS_UNSPECIFIED: CheckpointStatus
 CHECKPOINT_STATUS_PENDING: CheckpointStatus
 CHECKPOINT_STATUS_DONE: CheckpointStatus
 CHECKPOINT_STATUS_TIMED_OUT: CheckpointStatus
+CHECKPOINT_STATUS_FAILED: CheckpointStatus
 JOB_VIEW_UNSPECIFIED: JobView
 JOB_VIEW_BASIC: JobView
 JOB_VIEW_FULL: JobView
@@ -240,7 +254,7 @@ UPSERT_OUTCOME_UNCHANGED: UpsertOutcome
 UPSERT_OUTCOME_STALE_GENERATION: UpsertOutcome
 
 class WaitInfo(_message.Message):
-    __slots__ = ("reason", "holder_job_id", "holder_worker_id", "since_at_ms", "until_at_ms", "jobs_ahead", "pending_children", "by_group", "holder_state", "checkpoints", "steps")
+    __slots__ = ("reason", "holder_job_id", "holder_worker_id", "since_at_ms", "until_at_ms", "jobs_ahead", "pending_children", "by_group", "holder_state", "checkpoints", "steps", "unread")
     REASON_FIELD_NUMBER: _ClassVar[int]
     HOLDER_JOB_ID_FIELD_NUMBER: _ClassVar[int]
     HOLDER_WORKER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -252,6 +266,7 @@ class WaitInfo(_message.Message):
     HOLDER_STATE_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     STEPS_FIELD_NUMBER: _ClassVar[int]
+    UNREAD_FIELD_NUMBER: _ClassVar[int]
     reason: WaitReason
     holder_job_id: str
     holder_worker_id: str
@@ -263,7 +278,8 @@ class WaitInfo(_message.Message):
     holder_state: JobState
     checkpoints: _containers.RepeatedCompositeFieldContainer[Checkpoint]
     steps: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, reason: _Optional[_Union[WaitReason, str]] = ..., holder_job_id: _Optional[str] = ..., holder_worker_id: _Optional[str] = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., jobs_ahead: _Optional[int] = ..., pending_children: _Optional[int] = ..., by_group: bool = ..., holder_state: _Optional[_Union[JobState, str]] = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ..., steps: _Optional[_Iterable[str]] = ...) -> None: ...
+    unread: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, reason: _Optional[_Union[WaitReason, str]] = ..., holder_job_id: _Optional[str] = ..., holder_worker_id: _Optional[str] = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., jobs_ahead: _Optional[int] = ..., pending_children: _Optional[int] = ..., by_group: bool = ..., holder_state: _Optional[_Union[JobState, str]] = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ..., steps: _Optional[_Iterable[str]] = ..., unread: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Backoff(_message.Message):
     __slots__ = ("kind", "delay_ms", "max_delay_ms", "jitter")
@@ -492,8 +508,18 @@ class Attempt(_message.Message):
     error: JobError
     def __init__(self, number: _Optional[int] = ..., worker_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., outcome: _Optional[_Union[AttemptOutcome, str]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ...) -> None: ...
 
+class FailedTry(_message.Message):
+    __slots__ = ("started_at_ms", "ended_at_ms", "error")
+    STARTED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    ENDED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    started_at_ms: int
+    ended_at_ms: int
+    error: JobError
+    def __init__(self, started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., error: _Optional[_Union[JobError, _Mapping]] = ...) -> None: ...
+
 class Checkpoint(_message.Message):
-    __slots__ = ("kind", "name", "status", "value", "content_type", "created_at_ms", "due_at_ms", "signal", "child_job_id")
+    __slots__ = ("kind", "name", "status", "value", "content_type", "created_at_ms", "due_at_ms", "signal", "child_job_id", "started_at_ms", "ended_at_ms", "turn", "after_turn", "sequence", "signals", "error", "tries", "failed_tries", "abandoned")
     KIND_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -503,6 +529,16 @@ class Checkpoint(_message.Message):
     DUE_AT_MS_FIELD_NUMBER: _ClassVar[int]
     SIGNAL_FIELD_NUMBER: _ClassVar[int]
     CHILD_JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    STARTED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    ENDED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    TURN_FIELD_NUMBER: _ClassVar[int]
+    AFTER_TURN_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    SIGNALS_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    TRIES_FIELD_NUMBER: _ClassVar[int]
+    FAILED_TRIES_FIELD_NUMBER: _ClassVar[int]
+    ABANDONED_FIELD_NUMBER: _ClassVar[int]
     kind: CheckpointKind
     name: str
     status: CheckpointStatus
@@ -512,7 +548,17 @@ class Checkpoint(_message.Message):
     due_at_ms: int
     signal: str
     child_job_id: str
-    def __init__(self, kind: _Optional[_Union[CheckpointKind, str]] = ..., name: _Optional[str] = ..., status: _Optional[_Union[CheckpointStatus, str]] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., signal: _Optional[str] = ..., child_job_id: _Optional[str] = ...) -> None: ...
+    started_at_ms: int
+    ended_at_ms: int
+    turn: int
+    after_turn: int
+    sequence: int
+    signals: _containers.RepeatedScalarFieldContainer[str]
+    error: JobError
+    tries: int
+    failed_tries: _containers.RepeatedCompositeFieldContainer[FailedTry]
+    abandoned: bool
+    def __init__(self, kind: _Optional[_Union[CheckpointKind, str]] = ..., name: _Optional[str] = ..., status: _Optional[_Union[CheckpointStatus, str]] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., signal: _Optional[str] = ..., child_job_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., turn: _Optional[int] = ..., after_turn: _Optional[int] = ..., sequence: _Optional[int] = ..., signals: _Optional[_Iterable[str]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., tries: _Optional[int] = ..., failed_tries: _Optional[_Iterable[_Union[FailedTry, _Mapping]]] = ..., abandoned: bool = ...) -> None: ...
 
 class Job(_message.Message):
     __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "starts_before_retry", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview", "custom_id", "jobless", "checkpoints")

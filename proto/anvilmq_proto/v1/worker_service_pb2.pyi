@@ -332,19 +332,23 @@ class ClaimJobsResponse(_message.Message):
     def __init__(self, deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ...) -> None: ...
 
 class Wait(_message.Message):
-    __slots__ = ("kind", "name", "duration_ms", "signal")
+    __slots__ = ("kind", "name", "duration_ms", "signal", "signals", "until_at_ms")
     KIND_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     DURATION_MS_FIELD_NUMBER: _ClassVar[int]
     SIGNAL_FIELD_NUMBER: _ClassVar[int]
+    SIGNALS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_AT_MS_FIELD_NUMBER: _ClassVar[int]
     kind: _types_pb2.CheckpointKind
     name: str
     duration_ms: int
     signal: str
-    def __init__(self, kind: _Optional[_Union[_types_pb2.CheckpointKind, str]] = ..., name: _Optional[str] = ..., duration_ms: _Optional[int] = ..., signal: _Optional[str] = ...) -> None: ...
+    signals: _containers.RepeatedScalarFieldContainer[str]
+    until_at_ms: int
+    def __init__(self, kind: _Optional[_Union[_types_pb2.CheckpointKind, str]] = ..., name: _Optional[str] = ..., duration_ms: _Optional[int] = ..., signal: _Optional[str] = ..., signals: _Optional[_Iterable[str]] = ..., until_at_ms: _Optional[int] = ...) -> None: ...
 
 class Settlement(_message.Message):
-    __slots__ = ("job_id", "lease_token", "outcome", "result", "result_content_type", "error", "non_retryable", "retry_after_ms", "delay_ms", "reason", "uncounted", "waits", "no_handler")
+    __slots__ = ("job_id", "lease_token", "outcome", "result", "result_content_type", "error", "non_retryable", "retry_after_ms", "delay_ms", "reason", "uncounted", "waits", "discarded_failures", "tries_exhausted", "no_handler")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
@@ -357,6 +361,8 @@ class Settlement(_message.Message):
     REASON_FIELD_NUMBER: _ClassVar[int]
     UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
     WAITS_FIELD_NUMBER: _ClassVar[int]
+    DISCARDED_FAILURES_FIELD_NUMBER: _ClassVar[int]
+    TRIES_EXHAUSTED_FIELD_NUMBER: _ClassVar[int]
     NO_HANDLER_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     lease_token: str
@@ -370,8 +376,10 @@ class Settlement(_message.Message):
     reason: str
     uncounted: bool
     waits: _containers.RepeatedCompositeFieldContainer[Wait]
+    discarded_failures: _containers.RepeatedScalarFieldContainer[str]
+    tries_exhausted: bool
     no_handler: bool
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., outcome: _Optional[_Union[SettleOutcome, str]] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., non_retryable: bool = ..., retry_after_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., uncounted: bool = ..., waits: _Optional[_Iterable[_Union[Wait, _Mapping]]] = ..., no_handler: bool = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., outcome: _Optional[_Union[SettleOutcome, str]] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., non_retryable: bool = ..., retry_after_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., uncounted: bool = ..., waits: _Optional[_Iterable[_Union[Wait, _Mapping]]] = ..., discarded_failures: _Optional[_Iterable[str]] = ..., tries_exhausted: bool = ..., no_handler: bool = ...) -> None: ...
 
 class SettleJobsRequest(_message.Message):
     __slots__ = ("seq", "settlements", "retention")
@@ -394,18 +402,40 @@ class SettleJobsResponse(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., errors: _Optional[_Iterable[_Union[_types_pb2.ItemError, _Mapping]]] = ...) -> None: ...
 
 class StepResult(_message.Message):
-    __slots__ = ("job_id", "lease_token", "name", "value", "content_type")
+    __slots__ = ("job_id", "lease_token", "name", "value", "content_type", "kind", "status", "turn", "after_turn", "duration_ms", "error", "tries", "backoff", "signal", "sequence", "message_id")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     CONTENT_TYPE_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    TURN_FIELD_NUMBER: _ClassVar[int]
+    AFTER_TURN_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    TRIES_FIELD_NUMBER: _ClassVar[int]
+    BACKOFF_FIELD_NUMBER: _ClassVar[int]
+    SIGNAL_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     lease_token: str
     name: str
     value: bytes
     content_type: str
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ...) -> None: ...
+    kind: _types_pb2.CheckpointKind
+    status: _types_pb2.CheckpointStatus
+    turn: int
+    after_turn: int
+    duration_ms: int
+    error: _types_pb2.JobError
+    tries: int
+    backoff: _types_pb2.Backoff
+    signal: str
+    sequence: int
+    message_id: str
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., kind: _Optional[_Union[_types_pb2.CheckpointKind, str]] = ..., status: _Optional[_Union[_types_pb2.CheckpointStatus, str]] = ..., turn: _Optional[int] = ..., after_turn: _Optional[int] = ..., duration_ms: _Optional[int] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., tries: _Optional[int] = ..., backoff: _Optional[_Union[_types_pb2.Backoff, _Mapping]] = ..., signal: _Optional[str] = ..., sequence: _Optional[int] = ..., message_id: _Optional[str] = ...) -> None: ...
 
 class SaveStepsRequest(_message.Message):
     __slots__ = ("seq", "steps")
@@ -416,12 +446,14 @@ class SaveStepsRequest(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., steps: _Optional[_Iterable[_Union[StepResult, _Mapping]]] = ...) -> None: ...
 
 class SaveStepsResponse(_message.Message):
-    __slots__ = ("seq", "errors")
+    __slots__ = ("seq", "errors", "backoffs_ms")
     SEQ_FIELD_NUMBER: _ClassVar[int]
     ERRORS_FIELD_NUMBER: _ClassVar[int]
+    BACKOFFS_MS_FIELD_NUMBER: _ClassVar[int]
     seq: int
     errors: _containers.RepeatedCompositeFieldContainer[_types_pb2.ItemError]
-    def __init__(self, seq: _Optional[int] = ..., errors: _Optional[_Iterable[_Union[_types_pb2.ItemError, _Mapping]]] = ...) -> None: ...
+    backoffs_ms: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, seq: _Optional[int] = ..., errors: _Optional[_Iterable[_Union[_types_pb2.ItemError, _Mapping]]] = ..., backoffs_ms: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RenewLeasesRequest(_message.Message):
     __slots__ = ("seq", "leases")

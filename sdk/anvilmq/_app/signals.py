@@ -1,4 +1,4 @@
-"""The signal methods of `Anvil`."""
+"""The signal and message methods of `Anvil`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any, cast
 from anvilmq._app.connection import AppConnection
 from anvilmq._producer.protocols import App
 from anvilmq._transport.iothread import Reply, forbid_on_loop
-from anvilmq.handles import SentSignal, send_signal
+from anvilmq.handles import SentSignal, message_request, send_signal
 from anvilmq.jobs import JobRef
 from anvilmq_proto.v1.job_service_pb2 import SignalJobRequest
 
@@ -39,12 +39,54 @@ class SignalCalls(AppConnection):
         forbid_on_loop("signal")
         return self._signal(to, name, value, idempotency_key).result()
 
+    async def send(
+        self,
+        to: str | JobRef[Any, Any],
+        name: str,
+        value: object = True,
+        *,
+        message_id: str | None = None,
+        idempotency_key: str | None = None,
+    ) -> SentSignal:
+        """Send a message to a job. The job can receive many with the same name, and each wait consumes one, in order.
+
+        Args:
+            to: A job ID or flow ID, or a job definition together with `idempotency_key`.
+            name: The name that the handler passes to `Job.receive`.
+            value: A value of up to 64 KiB.
+            message_id: An ID of up to 128 bytes, such as a webhook's event ID. Sending it again has no effect.
+            idempotency_key: The key that the job was added with.
+
+        Raises:
+            JobNotFound: The job does not exist.
+            ReceiptNotFound: No job has this idempotency key.
+            JobStateConflict: The job has finished.
+            SignalExists: The job has already received a different message with this ID.
+        """
+        request = message_request(name, message_id, **_target(to, idempotency_key))
+        return await send_signal(cast("App", self), request, value)
+
+    def send_sync(
+        self,
+        to: str | JobRef[Any, Any],
+        name: str,
+        value: object = True,
+        *,
+        message_id: str | None = None,
+        idempotency_key: str | None = None,
+    ) -> SentSignal:
+        """Blocking version of `send`, for code that is not running in an event loop."""
+        forbid_on_loop("send")
+        request = message_request(name, message_id, **_target(to, idempotency_key))
+        return send_signal(cast("App", self), request, value).result()
+
     def _signal(self, to: str | JobRef[Any, Any], name: str, value: object, key: str | None) -> Reply[SentSignal]:
-        if isinstance(to, str) and key is None:
-            request = SignalJobRequest(job_id=to, name=name)
-        elif isinstance(to, JobRef) and key:
-            target = SignalJobRequest.KeyTarget(queue=to.queue, name=to.name, idempotency_key=key)
-            request = SignalJobRequest(key=target, name=name)
-        else:
-            raise TypeError(f"to: must be a job ID, or a job definition together with idempotency_key, got {to!r}")
-        return send_signal(cast("App", self), request, value)
+        return send_signal(cast("App", self), SignalJobRequest(name=name, **_target(to, key)), value)
+
+
+def _target(to: str | JobRef[Any, Any], key: str | None) -> dict[str, Any]:
+    if isinstance(to, str) and key is None:
+        return {"job_id": to}
+    if isinstance(to, JobRef) and key:
+        return {"key": SignalJobRequest.KeyTarget(queue=to.queue, name=to.name, idempotency_key=key)}
+    raise TypeError(f"to: must be a job ID, or a job definition together with idempotency_key, got {to!r}")

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from collections.abc import Coroutine
+from collections.abc import Collection, Coroutine
 from typing import Any, Final, Protocol
 
 import msgspec
 
+from anvilmq._jobs.branches import Branches
 from anvilmq._jobs.replay import Replay
 from anvilmq._producer.protocols import RunnableJob
 from anvilmq._transport.iothread import Reply
@@ -34,11 +35,16 @@ class Cause(enum.StrEnum):
 class Reports(Protocol):
     """Receives progress updates, log lines and step results. Methods are thread-safe and never block."""
 
+    @property
+    def features(self) -> Collection[str]:
+        """The optional features of the broker."""
+
     def report_progress(self, attempt: Attempt, progress_json: str) -> None: ...
 
     def append_log(self, attempt: Attempt, level: str, line: str) -> None: ...
 
-    def save_step(self, attempt: Attempt, step: wire.StepResult) -> Reply[None]: ...
+    def save_step(self, attempt: Attempt, step: wire.StepResult) -> Reply[int]:
+        """Save an outcome. The result is the backoff in milliseconds if it is a failed try."""
 
 
 class SlotPool(Protocol):
@@ -61,7 +67,8 @@ class Attempt(msgspec.Struct, eq=False):
         codec_error: An error that a retry cannot fix, such as one from decoding the payload or encoding the result.
         thread_id: The thread that runs a sync handler.
         coroutine: The coroutine of a suspended async handler.
-        replay: The state of the handler's steps and waits, once it has used one.
+        replay: Together with `run`, the state of the handler's steps and waits, once it has used one.
+        branches: The tasks that the handler has created, if any.
     """
 
     delivery: wire.Delivery
@@ -81,6 +88,8 @@ class Attempt(msgspec.Struct, eq=False):
     coroutine: Coroutine[Any, Any, Any] | None = None
     finished: bool = False
     replay: Replay | None = None
+    run: Any = None
+    branches: Branches | None = None
 
     @property
     def failed_by_interrupt(self) -> bool:

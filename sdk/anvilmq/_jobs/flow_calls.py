@@ -224,10 +224,12 @@ def child_error(child: pb.ChildValue) -> errors.JobEnded:
     )
 
 
-async def cancel(client: Client, flow_id: str, reason: str) -> int:
+async def cancel(client: Client, flow_id: str, reason: str, force: bool = False) -> int:
     """Cancel a flow and return the number of affected jobs."""
     response = await client.call(
-        pb.CancelFlowResponse, pb.CancelFlowRequest(flow_id=flow_id, reason=reason), timeout_s=FLOW_TIMEOUT_S
+        pb.CancelFlowResponse,
+        pb.CancelFlowRequest(flow_id=flow_id, reason=reason, force=force),
+        timeout_s=FLOW_TIMEOUT_S,
     )
     return response.cancelled_count + response.signalled_count
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Coroutine, Generator, Mapping
+from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from concurrent import futures
 from types import SimpleNamespace
 from typing import Any, cast
@@ -14,7 +14,6 @@ from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._jobs.attempts import Attempt, Cause
 from anvilmq._jobs.replay import Replay
 from anvilmq._transport.iothread import Reply
-from anvilmq._transport.routines import Routine
 from anvilmq_proto.v1 import flow_service_pb2 as flow
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as work
@@ -29,6 +28,8 @@ class Reports:
         steps: The results that `Job.step` saved, by name.
     """
 
+    features = ("durable_handlers", "durable_outcomes")
+
     def __init__(self) -> None:
         self.progress: list[Any] = []
         self.lines: list[str] = []
@@ -40,34 +41,43 @@ class Reports:
     def append_log(self, attempt: Attempt, level: str, line: str) -> None:
         self.lines.append(line)
 
-    def save_step(self, attempt: Attempt, step: work.StepResult) -> Reply[None]:
+    def save_step(self, attempt: Attempt, step: work.StepResult) -> Reply[int]:
         self.steps[step.name] = _codec.decode(step.value, step.content_type, object)
-        saved: futures.Future[None] = futures.Future()
-        saved.set_result(None)
+        saved: futures.Future[int] = futures.Future()
+        saved.set_result(0)
         return Reply(saved)
 
 
 class _StubReplay(Replay):
     """Ends every wait immediately, because nothing could resume a stub job."""
 
-    def __init__(self, signals: Mapping[str, Any], children: Mapping[str, Any]) -> None:
-        encoded = {name: _codec.encode(value) for name, value in signals.items()}
-        super().__init__(
-            types.Checkpoint(kind=types.CHECKPOINT_KIND_SIGNAL, name=name, value=value, content_type=content_type)
-            for name, (value, content_type) in encoded.items()
-        )
+    is_stub = True
+
+    def __init__(self, attempt: Attempt, inbox: Iterable[types.Checkpoint], children: Mapping[str, Any]) -> None:
+        super().__init__(attempt, inbox, lambda text: attempt.reports.append_log(attempt, "warning", text))
         self._children = children
 
     def find(self, kind: types.CheckpointKind, name: str) -> types.Checkpoint | None:
         if kind == types.CHECKPOINT_KIND_CALL and name not in self._children:
             raise LookupError(f"the stub has no outcome for call {name!r}. Use Job.stub(children={{{name!r}: ...}}).")
-        if kind in (types.CHECKPOINT_KIND_SLEEP, types.CHECKPOINT_KIND_CALL):
-            return types.Checkpoint(kind=kind, name=name, status=types.CHECKPOINT_STATUS_DONE)
-        return super().find(kind, name)
+        if kind in (types.CHECKPOINT_KIND_STEP, types.CHECKPOINT_KIND_STEP_FAILURE):
+            return None
+        ends = kind in (types.CHECKPOINT_KIND_SLEEP, types.CHECKPOINT_KIND_CALL)
+        status = types.CHECKPOINT_STATUS_DONE if ends else types.CHECKPOINT_STATUS_TIMED_OUT
+        return types.Checkpoint(kind=kind, name=name, status=status)
 
-    def suspend(self) -> Routine[None]:
-        """Return at once, which makes a wait for a missing signal return None."""
-        yield from ()
+    def _enter(self, *, is_ending: bool = False) -> bool:
+        return False
+
+
+def _inbox(signals: Mapping[str, Any], messages: Mapping[str, Iterable[Any]]) -> Iterator[types.Checkpoint]:
+    sent = [(types.CHECKPOINT_KIND_SIGNAL, name, "", value) for name, value in signals.items()]
+    for name, values in messages.items():
+        sent += [(types.CHECKPOINT_KIND_MESSAGE, f"{name} {index}", name, value) for index, value in enumerate(values)]
+    for kind, name, signal, value in sent:
+        checkpoint = types.Checkpoint(kind=kind, name=name, signal=signal, status=types.CHECKPOINT_STATUS_PENDING)
+        checkpoint.value, checkpoint.content_type = _codec.encode(value)
+        yield checkpoint
 
 
 class _StubApp:
@@ -122,6 +132,7 @@ def stub_attempt(
     last_progress: Any = None,
     children: Mapping[str, Any] | None = None,
     signals: Mapping[str, Any] | None = None,
+    messages: Mapping[str, Iterable[Any]] | None = None,
     **fields: Any,
 ) -> Attempt:
     attempt_number = fields.get("attempt", 1)
@@ -136,7 +147,7 @@ def stub_attempt(
     if last_progress is not None:
         delivery.progress_json = json.dumps(last_progress)
     encoder = CheckedEncoder("payload", delivery.name, lambda: Any, strict=False)
-    return Attempt(
+    attempt = Attempt(
         delivery=delivery,
         definition=cast(
             "Any",
@@ -149,5 +160,6 @@ def stub_attempt(
         received_at=0.0,
         started_at=0.0,
         cause=None if cause is None else Cause(cause),
-        replay=_StubReplay(signals or {}, children or {}),
     )
+    attempt.replay = _StubReplay(attempt, _inbox(signals or {}, messages or {}), children or {})
+    return attempt

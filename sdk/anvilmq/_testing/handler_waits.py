@@ -43,6 +43,8 @@ class HandlerWaits:
 
 def _depends_on_test(attempt: Attempt) -> bool:
     """Return whether an async handler is waiting for the test's broker, in a long sleep or for its own asyncio.Event."""
+    if attempt.replay is not None and attempt.replay.is_deciding:
+        return False
     frames: list[FrameType] = []
     awaiting: Any = attempt.coroutine
     while (frame := getattr(awaiting, "cr_frame", None)) is not None:

@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 
 from anvilmq import errors
 from anvilmq._transport import Transport, method_returning
-from anvilmq_proto.v1.job_service_pb2 import JobFilter, RetryJobRequest
+from anvilmq_proto.v1.job_service_pb2 import JobFilter, RetryJobRequest, SignalJobRequest
 from anvilmq_proto.v1.queue_service_pb2 import QueueConfig
 from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
@@ -51,6 +51,8 @@ async def check(transport: Transport, request: Message, timeout_s: float) -> Non
         needed["backfill"] = "backfill"
     if isinstance(request, RetryJobRequest) and request.restart:
         needed["restart"] = "durable_handlers"
+    if isinstance(request, SignalJobRequest) and request.message_id:
+        needed["sending a message"] = "durable_outcomes"
     if isinstance(config := getattr(request, "config", None), QueueConfig):
         needed |= of_jobs(JobSpec(policy=config.defaults))
         if config.rate_limit.strict:

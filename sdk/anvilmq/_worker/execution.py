@@ -15,12 +15,13 @@ from typing import Any, Final, NoReturn, Protocol
 
 from anvilmq import _codec, context, errors
 from anvilmq._jobs.attempts import DONE, Attempt, AttemptResult
-from anvilmq._jobs.replay import Suspended
+from anvilmq._transport.routines import drive, drive_sync
 from anvilmq._worker import failure_callbacks
-from anvilmq._worker.settlements import from_exception, interrupted
+from anvilmq._worker.settlements import conclude, from_exception, interrupted
 from anvilmq._worker.signals import FORKS
 from anvilmq.context import Job
 from anvilmq.middleware import Middleware
+from anvilmq.outcomes import Suspended
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 _log = logging.getLogger("anvilmq.worker")
@@ -81,6 +82,8 @@ class AttemptExecutor:
             if type(error) is GeneratorExit and _is_being_destroyed(attempt):
                 raise  # The event loop is gone, so no settlement can be sent.
             ending = from_exception(attempt, error)
+        if attempt.replay is not None and FORKS.depth == self._fork_depth:
+            ending = await drive(conclude(attempt, attempt.replay, ending))
         if ending is not DONE and (failure := self._failure_to_announce(attempt, ending)) is not None:
             await failure_callbacks.call(attempt, failure)
         return self._end(attempt, ending)
@@ -97,6 +100,8 @@ class AttemptExecutor:
                 ending = self._returned(attempt, self._awaited(attempt, self.call_sync(attempt, job)))
         except BaseException as error:  # noqa: BLE001 - every handler exception is an outcome
             ending = from_exception(attempt, error)
+        if attempt.replay is not None and FORKS.depth == self._fork_depth:
+            ending = drive_sync(conclude(attempt, attempt.replay, ending))
         if ending is not DONE and (failure := self._failure_to_announce(attempt, ending)) is not None:
             failure_callbacks.call_sync(attempt, failure, self._run_task)
         return self._end(attempt, ending)

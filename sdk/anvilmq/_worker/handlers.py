@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable,
 from queue import SimpleQueue
 from typing import Any, cast
 
+from anvilmq._jobs import branches
 from anvilmq._jobs.attempts import Attempt
 from anvilmq._producer.protocols import RunnableJob
 from anvilmq._transport.iothread import Mailbox
@@ -37,6 +38,7 @@ class Handlers:
     ) -> None:
         self._run_isolated = run_isolated
         self.loop = asyncio.get_running_loop()
+        branches.track_tasks(self.loop)
         self._executor = executor
         self._notify_finished = notify_finished
         self._mailbox = Mailbox(self.loop)

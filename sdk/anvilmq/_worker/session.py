@@ -120,7 +120,7 @@ class Session:
         self._flush_scheduled = False
         self._batching = False
         self._urgent = False
-        self._broker_saves_steps = True
+        self.features = frozenset[str]()
         self._to_renew: list[Lease[Attempt]] = []
         self._postponed: set[Timer] = set()
         self._timer: Timer | None = None
@@ -157,7 +157,7 @@ class Session:
         entry = types.JobLogLine(at_ms=self._clock.now_ms(), level=level, line=line)
         self._post(lambda: self._put_log(attempt, entry))
 
-    def save_step(self, attempt: Attempt, step: wire.StepResult) -> Reply[None]:
+    def save_step(self, attempt: Attempt, step: wire.StepResult) -> Reply[int]:
         pending = PendingStep(step, waiters.new())
         self._post(lambda: self._put_step(attempt, pending))
         return Reply(pending.saved)
@@ -349,7 +349,7 @@ class Session:
         stream.ping_every_s = opened.ping_every_ms / 1000 or PING_EVERY_S
         stream.ping_at = now + stream.ping_every_s
         self._buffer.frame_bytes = opened.max_frame_bytes or MAX_FRAME_BYTES
-        self._broker_saves_steps = "durable_handlers" in opened.features
+        self.features = frozenset(opened.features)
         self.leases.connected(now)
         self._on_interrupts(opened.interrupts)
         self.reconnect.opened(now)
@@ -473,8 +473,6 @@ class Session:
     def _put_step(self, attempt: Attempt, pending: PendingStep) -> None:
         if not self._is_running(attempt) or (self._task is not None and self._task.done()):
             pending.fail(errors.LeaseLost())
-        elif not self._broker_saves_steps:
-            pending.fail(errors.Unimplemented("job.step needs a newer broker. Upgrade the broker."))
         else:
             self._buffer.steps.unsent.append(pending)
 

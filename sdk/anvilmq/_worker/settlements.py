@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import traceback
-from collections.abc import Callable
 from typing import Final, cast
+
+import msgspec
 
 from anvilmq import errors, outcomes
 from anvilmq._codec.option_values import storable_text
-from anvilmq._jobs.attempts import Attempt, AttemptResult
-from anvilmq._jobs.replay import is_suspension
+from anvilmq._jobs.attempts import DONE, Attempt, AttemptResult
+from anvilmq._jobs.error_reports import describe, is_non_retryable
+from anvilmq._jobs.replay import Replay, is_only
+from anvilmq._transport.routines import Routine
 from anvilmq._worker import logs
 from anvilmq._worker.frames import PendingSettlement
 from anvilmq_proto.v1 import types_pb2 as types
@@ -20,9 +22,6 @@ from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 _log = logging.getLogger("anvilmq.worker")
 
-MAX_TYPE_BYTES: Final = 255
-MAX_MESSAGE_BYTES: Final = 4 << 10
-MAX_STACK_BYTES: Final = 32 << 10
 MAX_REASON_BYTES: Final = 1 << 10
 
 
@@ -42,19 +41,45 @@ def from_exception(attempt: Attempt, error: BaseException) -> AttemptResult:
             return release(attempt, str(error.reason), delay_ms=error.delay_ms, error=error)
         if isinstance(error, outcomes.AwaitChildren):
             return await_children(attempt, error)
-        if attempt.replay is not None and is_suspension(error):
+        if attempt.replay is not None and attempt.replay.suspended and is_only(error, outcomes.Suspended):
             return suspend(attempt, attempt.replay.waits, error)
-        final = _is_non_retryable(attempt, error)
+        final = is_non_retryable(attempt, error)
     except BaseException as problem:  # noqa: BLE001 - a malformed outcome counts as an ordinary failure
         return fail(attempt, problem)
     return fail(attempt, error, non_retryable=final)
 
 
-def _is_non_retryable(attempt: Attempt, error: BaseException) -> bool:
-    definition = attempt.definition
-    if error is attempt.codec_error or isinstance(error, (outcomes.Fail, *definition.no_retry_on)):
-        return True
-    return definition.retry_on is not None and not isinstance(error, definition.retry_on)
+def conclude(attempt: Attempt, replay: Replay, ending: AttemptResult) -> Routine[AttemptResult]:
+    """Wait for a durable handler's other branches, and return the outcome of the whole run."""
+    try:
+        yield from replay.finish(failed=ending.error is not None)
+    except asyncio.CancelledError as error:
+        return from_exception(attempt, error)
+    if ending.settlement is None or (attempt.cause is not None and isinstance(ending.error, asyncio.CancelledError)):
+        return ending
+    if replay.abort_error is not None:
+        return from_exception(attempt, replay.abort_error)
+    if replay.suspended:
+        # The handler may have caught the exception, for example with `gather(..., return_exceptions=True)`.
+        return suspend(attempt, replay.waits, outcomes.Suspended())
+    if ending.error is None:
+        return ending
+    if is_only(ending.error, outcomes.CancelRequested):
+        return DONE
+    return _with_saved_failures(attempt, replay, ending, ending.error)
+
+
+def _with_saved_failures(
+    attempt: Attempt, replay: Replay, ending: AttemptResult, error: BaseException
+) -> AttemptResult:
+    """End the job if a saved failure left the handler, and name the failures that a retry must not replay."""
+    asks_for_retry = isinstance(error, outcomes.Retry | outcomes.Release | outcomes.HandlerFailed)
+    if not ending.is_final and not asks_for_retry and replay.failures.caused(error):
+        ending = fail(attempt, error, non_retryable=True)
+        cast("wire.Settlement", ending.settlement).tries_exhausted = not isinstance(error, errors.JobEnded)
+    names = replay.failures.to_discard(error, is_final=ending.is_final, asks_for_retry=asks_for_retry)
+    cast("wire.Settlement", ending.settlement).discarded_failures.extend(names)
+    return msgspec.structs.replace(ending, size=ending.size + sum(map(len, names)))
 
 
 def interrupted(attempt: Attempt, error: BaseException | None = None) -> AttemptResult:
@@ -129,56 +154,3 @@ def replace_rejected(rejected: PendingSettlement, error: types.ItemError) -> tup
     with contextlib.suppress(Exception):  # A broken logging handler must not end the session.
         logs.log_failure(rejected.lease.owner, ending, settlement.error)
     return settlement, ending.size
-
-
-def describe(error: BaseException) -> types.JobError:
-    """Convert an exception to a `JobError`, truncated to the broker's limits. This never raises."""
-    name = _try_format(_type_name, error) or "Exception"
-    message = _try_format(_message, error)
-    stack = _try_format(_full_stack, error) or _try_format(_frames_only, error) or ""
-    if isinstance(error, outcomes.HandlerFailed):
-        stack = ""
-    return types.JobError(
-        type=storable_text(name, MAX_TYPE_BYTES),
-        message="<exception str() failed>" if message is None else storable_text(message, MAX_MESSAGE_BYTES),
-        stack=stack.encode()[-MAX_STACK_BYTES:].decode(errors="ignore"),
-    )
-
-
-def _try_format(formatter: Callable[[BaseException], str], error: BaseException) -> str | None:
-    try:
-        return formatter(error)
-    except BaseException:  # noqa: BLE001 - formatting runs the exception's own methods, which can raise anything
-        return None
-
-
-def _type_name(error: BaseException) -> str:
-    kind = type(error)
-    is_well_known = kind.__module__ in ("builtins", "anvilmq.outcomes")
-    return kind.__qualname__ if is_well_known else f"{kind.__module__}.{kind.__qualname__}"
-
-
-def _message(error: BaseException) -> str:
-    if isinstance(error, BaseExceptionGroup):
-        # A task group's own message does not say what went wrong.
-        first = error.exceptions[0]
-        return f"{error}: {_type_name(first)}: {_message(first)}"
-    if isinstance(error, outcomes.Outcome) and (cause := error.__cause__) is not None:
-        return ": ".join(filter(None, (str(error), _type_name(cause), _message(cause))))
-    return str(error)
-
-
-def _full_stack(error: BaseException) -> str:
-    # Omit the SDK's frames that called the handler. If a child process crashed, omit this process's whole stack.
-    stack = None if isinstance(error, errors.HandlerCrashed) else error.__traceback__ and error.__traceback__.tb_next
-    while (
-        stack is not None and stack.tb_frame.f_globals.get("__name__") == "anvilmq._worker.execution" and stack.tb_next
-    ):
-        stack = stack.tb_next
-    parts = traceback.format_exception(type(error), error, stack)
-    # Truncate each part, so that a long message cannot displace the frames.
-    return "".join(storable_text(part, MAX_MESSAGE_BYTES) for part in parts)
-
-
-def _frames_only(error: BaseException) -> str:
-    return storable_text("".join(traceback.format_tb(error.__traceback__)), MAX_STACK_BYTES)

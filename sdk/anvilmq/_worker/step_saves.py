@@ -10,15 +10,15 @@ from anvilmq._transport import waiters
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 MAX_ITEMS: Final = 1_000
-_ENTRY_BYTES: Final = 512
-"""Upper bound on the size of an item, excluding its value."""
+_ENTRY_BYTES: Final = 8
+"""Upper bound on the bytes that frame an item."""
 
 
 class PendingStep(NamedTuple):
     """A result, and the future that its handler is waiting for."""
 
     step: wire.StepResult
-    saved: waiters.Waiter[None]
+    saved: waiters.Waiter[int]
 
     def fail(self, error: Exception) -> None:
         waiters.resolve([(self.saved, error)])
@@ -36,7 +36,7 @@ class StepSaves:
         """Move results into the frame, and return the remaining bytes."""
         batch: list[PendingStep] = []
         while self.unsent and len(batch) < MAX_ITEMS:
-            size = len(self.unsent[0].step.value) + _ENTRY_BYTES
+            size = self.unsent[0].step.ByteSize() + _ENTRY_BYTES
             if size > free_bytes and batch:
                 break
             free_bytes -= size
@@ -51,7 +51,10 @@ class StepSaves:
         """Resume the handlers whose results the broker has committed or rejected."""
         rejections = {error.index: errors.from_item_error(error) for error in response.errors}
         batch = self._sent.pop(response.seq, ())
-        waiters.resolve((pending.saved, rejections.get(index)) for index, pending in enumerate(batch))
+        backoffs_ms = response.backoffs_ms or [0] * len(batch)
+        waiters.resolve(
+            (pending.saved, rejections.get(index, backoffs_ms[index])) for index, pending in enumerate(batch)
+        )
 
     def disconnected(self) -> None:
         """Send the unacknowledged results again after reconnecting. The broker ignores those that it already has."""

@@ -121,6 +121,7 @@ def _jobs() -> typer.Typer:
     register(group, "promote", jobs.promote)
     register(group, "edit", job_edit.edit)
     register(group, "signal", job_signal.signal)
+    register(group, "send", job_signal.send)
     register(group, "rm", jobs.remove)
     return group
 

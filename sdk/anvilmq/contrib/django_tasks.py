@@ -19,7 +19,7 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from anvilmq import _codec, errors, outcomes
-from anvilmq._worker import settlements
+from anvilmq._jobs import error_reports
 from anvilmq._worker.dispatcher import UNKNOWN_DELAY_MS
 from anvilmq.app import Anvil
 from anvilmq.context import Job
@@ -209,7 +209,7 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
 
     def _announce_failure(self, job: Job, arguments: _Arguments, error: BaseException) -> None:
         if (task := self._load(job.queue, job.name)) is not None:
-            described = settlements.describe(error)
+            described = error_reports.describe(error)
             self._finish(
                 self._running(task, job, arguments), "FAILED", errors=[_task_error(described.type, described.stack)]
             )

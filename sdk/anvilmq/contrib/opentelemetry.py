@@ -11,11 +11,11 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.propagators.textmap import Getter
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode
 
-from anvilmq._jobs.replay import is_suspension
+from anvilmq._jobs.replay import is_only
 from anvilmq._version import __version__
 from anvilmq.context import Job
 from anvilmq.middleware import Enqueue, Middleware
-from anvilmq.outcomes import AwaitChildren, Release
+from anvilmq.outcomes import AwaitChildren, CancelRequested, Release, Suspended
 
 __all__ = ["OpenTelemetryMiddleware"]
 
@@ -82,8 +82,10 @@ class OpenTelemetryMiddleware(Middleware):
                 )
                 raise
             except BaseException as error:
-                if is_suspension(error):
+                if is_only(error, Suspended):
                     span.set_attribute("anvilmq.outcome", "suspended")
+                elif is_only(error, CancelRequested):
+                    span.set_attribute("anvilmq.outcome", "cancelled")
                 else:
                     _record_failure(span, job, error)
                 raise

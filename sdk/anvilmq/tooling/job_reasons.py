@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
@@ -70,7 +71,17 @@ def explain_wait(job: types.Job, now_ms: int) -> str:
     )
     until = f" until {time_text.relative(wait.until_at_ms, now_ms)}" if wait.until_at_ms else ""
     since = f", since {time_text.relative(wait.since_at_ms, now_ms)}" if wait.since_at_ms else ""
-    return f"{message}{until}{since}{_last_release(job)}"
+    unread = f"; received but not used: {', '.join(map(repr, wait.unread))}" if wait.unread else ""
+    compensating = "; it was cancelled and is compensating" if job.cancel_requested else ""
+    return f"{message}{until}{since}{unread}{compensating}{_last_release(job)}"
+
+
+def later_steps(names: Iterable[str]) -> str:
+    """Warn that a retry goes back to a point before steps that have already run."""
+    return (
+        f"these steps ran after the failure or cancellation, and are not undone or repeated: {', '.join(names)}. "
+        "If they undid earlier steps, cancel the job and run `anvilmq job retry --restart`."
+    )
 
 
 def _describe_wait(checkpoint: types.Checkpoint) -> str:
@@ -81,6 +92,13 @@ def _describe_wait(checkpoint: types.Checkpoint) -> str:
             return f"the signal {checkpoint.signal!r}"
         case types.CHECKPOINT_KIND_CALL:
             return f"the call {checkpoint.name!r} (job {checkpoint.child_job_id})"
+        case types.CHECKPOINT_KIND_MESSAGE_WAIT:
+            return f"a message named {checkpoint.signals[0]!r}"
+        case types.CHECKPOINT_KIND_ANY_WAIT:
+            return f"a signal or message named {' or '.join(map(repr, checkpoint.signals))}"
+        case types.CHECKPOINT_KIND_STEP_FAILURE:
+            error = proto_values.error_text(checkpoint.error).partition("\n")[0]
+            return f"try {checkpoint.tries + 1} of the step {checkpoint.name!r} (the last one failed with {error})"
     return repr(checkpoint.name)
 
 

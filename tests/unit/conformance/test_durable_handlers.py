@@ -6,13 +6,13 @@ from anvilmq_broker.domain.messages.admin import PromoteJob, UpdateJob
 from anvilmq_broker.domain.messages.attempts import Claim, Settle
 from anvilmq_broker.domain.messages.checkpoints import Kind, NewStep, SaveSteps, SendSignal, SentSignal, Status
 from anvilmq_broker.domain.messages.flows import MergeFlow
-from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
+from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, RetryJob
 from anvilmq_broker.domain.messages.maintenance import FollowClock
 from anvilmq_broker.domain.state import AttemptOutcome, State, WaitReason
 from tests.support import bundles
 from tests.support.bulk_actions import run_bulk
 from tests.support.bundles import complete, fail, lease, new_job, policy, ref
-from tests.support.durable import call, for_call, for_signal, save, sleep, suspend
+from tests.support.durable import call, fail_step, for_call, for_message, for_signal, record, save, sleep, suspend
 from tests.support.rules import rule
 from tests.support.trees import flat, merge, node
 
@@ -60,15 +60,15 @@ def test_step_needs_the_current_lease(store):
 @rule("10.1")
 def test_steps_and_waits_are_limited_but_a_repeated_save_still_succeeds(store):
     running = start_job(store)
-    assert not store.send(SaveSteps([NewStep(lease(running), str(n), b"") for n in range(1_000)])).rejected
+    assert not store.send(SaveSteps([NewStep(lease(running), str(n), b"") for n in range(2_500)])).rejected
     assert save(store, running, "999") is None
-    assert "1001 checkpoints" in save(store, running, "more").message
+    assert "2501 checkpoints" in save(store, running, "more").message
     assert [error.reason for error in store.settle(suspend(running, sleep("nap", 1))).rejected] == ["CHECKPOINT_LIMIT"]
     assert store.state(ref(running)) is State.ACTIVE
     assert store.send(SendSignal(ref(running), "still accepted")) == SentSignal(State.ACTIVE)
 
     large = start_job(store)
-    assert save(store, large, "a", bytes(256 << 10)) is None
+    assert [save(store, large, str(n), bytes(256 << 10)) for n in range(7)] == [None] * 7
     assert "bytes of checkpoints" in save(store, large, "b", bytes(256 << 10)).message
 
 
@@ -111,7 +111,7 @@ def test_suspension_uses_no_attempt_and_resets_the_start_and_stall_counts(store)
         store.clock.advance(DAY - 1)
         assert store.claim() == []
         store.clock.advance(1)
-    assert store.job(job).attempts[-1].outcome == AttemptOutcome.SUSPENDED
+    assert [attempt.outcome for attempt in store.job(job).attempts] == [AttemptOutcome.STALLED] * 5
     assert set(statuses(store.start()).values()) == {Status.DONE}
 
 
@@ -154,13 +154,15 @@ def test_promotion_ends_only_sleeps(store, in_bulk):
     store.settle(suspend(sleeping, sleep("nap", DAY), for_signal("go", DAY)), suspend(waiting, for_signal("go", DAY)))
     assert store.send(UpdateJob(ref(sleeping), delay_ms=0)).reason == "JOB_STATE"
     if in_bulk:
-        result = run_bulk(store, "promote", states=[State.DELAYED])
+        assert run_bulk(store, "promote", states=[State.DELAYED]).changed == 0
+        result = run_bulk(store, "promote", states=[State.DELAYED], force=True)
         assert (result.changed, result.skipped) == (1, 1)
     else:
         store.send(PromoteJob(ref(sleeping)))
-        assert "waiting for a signal" in store.send(PromoteJob(ref(waiting))).message
     (resumed,) = store.claim(2)
     assert (ref(resumed), statuses(resumed)) == (ref(sleeping), {"nap": Status.DONE, "go": Status.PENDING})
+    store.send(PromoteJob(ref(waiting)))
+    assert statuses(store.start()) == {"go": Status.PENDING}
 
 
 @rule("10.3")
@@ -240,7 +242,7 @@ def test_signal_keeps_its_first_value_and_cannot_pose_as_a_step(store):
 @rule("10.4")
 def test_signals_are_limited(store):
     job = store.add_one()
-    outcomes = store.batch(*(SendSignal(job, str(n)) for n in range(101)))
+    outcomes = store.batch(*(SendSignal(job, str(n), bytes(64_000)) for n in range(9)))
     assert [getattr(outcome, "reason", "") for outcome, _ in outcomes[-2:]] == ["", "CHECKPOINT_LIMIT"]
 
 
@@ -318,3 +320,86 @@ def test_restart_clears_checkpoints_and_called_children_unless_one_is_active(sto
     assert store.send(RetryJob(ref(running), restart=True)).state is State.WAITING
     assert (store.exists(called), store.exists(added)) == (False, True)
     assert store.start().checkpoints is None
+
+
+@rule("10.5")
+@pytest.mark.parametrize("action", ["clean", "delete"])
+def test_bulk_removal_keeps_a_finished_call_until_its_caller_has_completed(store, action):
+    running = start_job(store)
+    (child,) = call(store, running, node("child", queue="other")).nodes
+    store.settle(complete(store.start("other")))
+    assert run_bulk(store, action, "other", states=[State.COMPLETED]).skipped == (action == "delete")
+    assert store.exists(child)
+    store.settle(complete(running))
+    assert run_bulk(store, action, "other", states=[State.COMPLETED]).changed == 1
+
+
+@rule("10.6")
+def test_retry_leaves_a_failed_call_in_a_queue_that_the_token_cannot_use(store):
+    running = start_job(store)
+    (child,) = call(store, running, node("child", queue="other")).nodes
+    store.settle(fail(store.start("other"), non_retryable=True))
+    for allowed, state in [([bundles.QUEUE], State.FAILED), (None, State.WAITING)]:
+        record(store, running, Kind.CALL, "child", Status.FAILED, turn=1)
+        store.settle(fail(running, non_retryable=True, discarded_failures=("child",)))
+        store.send(RetryJob(ref(running), allowed=allowed))
+        running = store.start()
+        assert store.state(child) is state
+
+
+@rule("10.7")
+def test_repeating_a_failed_try_changes_nothing_and_the_last_failure_is_final(store):
+    running = start_job(store)
+    first = fail_step(store, running, "a", 1, Status.PENDING)
+    assert 750 <= first.backoffs_ms[0] <= 1_000
+    assert fail_step(store, running, "a", 1, Status.PENDING) == first
+    fail_step(store, running, "a", 2)
+    fail_step(store, running, "a", 3, Status.PENDING)
+    store.reopen()
+    (failure,) = store.job(ref(running)).checkpoints
+    assert (failure.status, failure.details.tries, len(failure.details.failed_tries)) == (Status.FAILED, 2, 2)
+
+
+@rule("10.9")
+@pytest.mark.parametrize("consumed", [False, True])
+def test_message_that_arrives_during_a_run_wakes_the_job_unless_it_was_consumed(store, consumed):
+    running = start_job(store)
+    store.send(SendSignal(ref(running), "approval", message_id="m"))
+    if consumed:
+        record(store, running, Kind.MESSAGE_WAIT, "first", message_id="m", turn=1, sequence=1)
+    state = store.settle_one(suspend(running, for_message("second", "approval")))
+    assert state is (State.DELAYED if consumed else State.WAITING)
+
+
+@rule("10.10")
+@pytest.mark.parametrize("ending", ["settles", "stalls", "restarts"])
+def test_cancelled_run_is_followed_by_compensation_however_it_ends(store, ending):
+    running = start_job(store, policy=policy(max_attempts=1, max_stalled=0))
+    record(store, running, Kind.COMPENSATION, "compensation", duration_ms=DAY)
+    assert store.send(CancelJob(ref(running), "why")).signalled
+    if ending == "settles":
+        store.settle(complete(running))
+    else:
+        if ending == "restarts":
+            store.reopen()
+        store.stall(running)
+    store.clock.advance(2 * DAY)
+    running = store.start()
+    assert [(one.status, one.due_at_ms) for one in running.checkpoints] == [(Status.PENDING, store.now_ms + DAY)]
+    assert store.settle_one(complete(running)) is State.CANCELLED
+    assert store.job(ref(running)).finish_message == "why"
+
+
+@pytest.mark.parametrize("order", ["before", "after"])
+def test_late_branch_wakes_its_job_once(store, order):
+    running = start_job(store)
+    actions = [
+        lambda: record(store, running, Kind.LATE_BRANCH, "b"),
+        lambda: store.settle(suspend(running, for_signal("go"))),
+    ]
+    for action in actions[:: 1 if order == "before" else -1]:
+        action()
+    running = store.start()
+    store.settle(suspend(running, for_signal("go")))
+    record(store, running, Kind.LATE_BRANCH, "b")
+    assert store.claim() == []

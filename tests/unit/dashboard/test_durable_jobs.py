@@ -31,3 +31,33 @@ async def test_suspended_job_shows_its_steps_and_can_be_signalled_and_restarted(
     await settle(site, job, "COMPLETE")
     await confirm(site, await post(site, f"/actions/restart-job?id={job_id}"))
     assert not (await site.claim("orders"))[0].checkpoints
+
+
+async def test_timeline_marks_the_failed_step_and_offers_a_message_instead_of_promotion(site):
+    job_id = await site.add("orders")
+    (job,) = await site.claim("orders")
+    failure = worker_api.StepResult(
+        job_id=job_id,
+        lease_token=job.lease_token,
+        kind=types.CHECKPOINT_KIND_STEP_FAILURE,
+        status=types.CHECKPOINT_STATUS_FAILED,
+        name="charge",
+        tries=1,
+        duration_ms=250,
+        error={"type": "Declined", "message": "<b>no funds"},
+    )
+    await site.admin.save_steps(worker_api.SaveStepsRequest(steps=[failure]))
+    await settle(
+        site, job, "SUSPEND", waits=[{"kind": "CHECKPOINT_KIND_MESSAGE_WAIT", "name": "w", "signals": ["card"]}]
+    )
+
+    page = await site.http.get(f"/jobs/{job_id}")
+    text = text_of(page)
+    assert all(part in text for part in ("charge step try 1 Failed 250", "Declined: <b>no funds", "Send message"))
+    assert not any(part in text for part in ("Promote", "Attempt 1", "Send signal"))
+    assert "<b>no funds" not in page.text
+    assert 'name="message_id"' in (await site.http.post(f"/edit/message?id={job_id}&signal=card")).text
+    for _ in range(2):
+        await site.http.post(f"/save/message?id={job_id}", data={"signal": "card", "value": "4", "message_id": "m"})
+    (job,) = await site.claim("orders")
+    assert [one.value for one in job.checkpoints if one.kind == types.CHECKPOINT_KIND_MESSAGE] == [b"4"]

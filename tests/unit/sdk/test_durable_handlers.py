@@ -258,7 +258,7 @@ def wrong_type() -> Charge:
 
 
 async def too_many_steps(job):
-    await asyncio.gather(*(job.step(str(number), int) for number in range(1_001)))
+    await asyncio.gather(*(job.step(str(number), int) for number in range(2_501)))
 
 
 @pytest.mark.parametrize(
@@ -266,7 +266,7 @@ async def too_many_steps(job):
     [
         (duplicate_name, r"'a' has already been used in this run\. In a loop, add the index"),
         (sleep_in_step, "'inner' cannot suspend the job inside step 'outer'"),
-        (too_many_steps, "1001 checkpoints, but the limit is 1000"),
+        (too_many_steps, "2501 checkpoints, but the limit is 2500"),
         (lambda job: job.step("", int), "name: must be printable text of 1 to 128 bytes"),
         (lambda job: job.sleep("a", "1 week"), "1 week"),
         (lambda job: job.call("a", job._attempt.definition), "must be a Spec"),
@@ -297,20 +297,51 @@ async def test_step_that_raised_can_be_tried_again_under_the_same_name(app):
         except ValueError:
             return await job.step("parse", int, "7")
 
-    async with testing.env(app):
-        assert await (await work.add(None)).result() == 7
+    async with testing.env(app) as env:
+        handle = await work.add(None)
+        await env.advance("1m")
+        assert await handle.result() == 7
 
 
-async def test_older_broker_is_reported(app, monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"durable_handlers"}))
+def without_features(monkeypatch, *names):
+    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - set(names)))
+
+
+@pytest.mark.parametrize("method", ["step", "sleep", "wait_for_signal", "call", "receive", "compensate_on_cancel"])
+async def test_broker_without_durable_handlers_is_reported_before_any_side_effect(app, calls, monkeypatch, method):
+    without_features(monkeypatch, "durable_handlers", "durable_outcomes")
 
     @app.job(queue="q", max_attempts=1)
     async def work(job: Job, args: None) -> None:
-        await job.step("a", int)
+        arguments = {
+            "step": ("a", calls.update, ["step"]),
+            "sleep": ("a", "1s"),
+            "call": ("a", work.spec(None)),
+            "receive": ("a", "b"),
+            "compensate_on_cancel": (),
+        }
+        try:
+            await getattr(job, method)(*arguments.get(method, ("a",)))
+        except errors.AnvilError:
+            calls["caught"] += 1
 
-    async with testing.env(app):
+    async with testing.env(app) as env:
         handle = await work.add(None)
-        with pytest.raises(errors.JobFailed, match="needs a newer broker"):
+        with pytest.raises(errors.JobFailed, match=f"job.{method} needs a newer broker"):
             await handle.result()
         with pytest.raises(errors.Unimplemented, match="restart needs a newer broker"):
             await handle.retry(restart=True)
+        assert (calls, len(await env.jobs())) == ({}, 1)
+
+
+async def test_broker_that_cannot_save_failures_still_runs_steps_and_waits(app, calls, monkeypatch):
+    without_features(monkeypatch, "durable_outcomes")
+    fulfil = define_order(app, calls, is_async=True)
+    async with testing.env(app) as env:
+        handle = await fulfil.add("1")
+        with pytest.raises(errors.Unimplemented, match="sending a message needs a newer broker"):
+            await handle.send("picked-up")
+        await handle.signal("picked-up", Charge("dhl", ()))
+        await env.advance("7d")
+        assert await handle.result() == ["ch-1", "label-1", "dhl"]
+        assert not any(checkpoint.turn for checkpoint in (await env.jobs(fulfil))[0].checkpoints)

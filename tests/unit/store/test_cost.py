@@ -16,7 +16,6 @@ from anvilmq_broker.domain.messages import groups
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, PromoteJob, UpdateJob
 from anvilmq_broker.domain.messages.attempts import Claim, LogLine, Report, Retention, Settle
-from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.deduplication import Deduplication
 from anvilmq_broker.domain.messages.demand import GetDemand
@@ -264,24 +263,8 @@ def workload(store: StoreDriver) -> Iterator[str]:
     yield from scheduler_workload(store)
     yield from flow_workload(store)
     yield from admin_workload(store)
-    yield from durable_workload(store)
+    yield from durable.workload(store)
     yield from graphs.workload(store)
-
-
-def durable_workload(store: StoreDriver) -> Iterator[str]:
-    job = store.add_one(queue="durable")
-    running = store.start("durable")
-    durable.save(store, running, "first")
-    durable.call(store, running, node("child", queue="called"))
-    store.settle(durable.suspend(running, durable.for_call("child"), durable.for_signal("go"), durable.sleep("nap", 5)))
-    yield "save a step and suspend"
-    store.settle(complete(store.start("called")))
-    store.send(SendSignal(job, "go"))
-    store.clock.advance(5)
-    store.settle(complete(store.start("durable")))
-    yield "wake and resume"
-    store.send(RetryJob(job, restart=True))
-    yield "restart"
 
 
 def admin_workload(store: StoreDriver) -> Iterator[str]:

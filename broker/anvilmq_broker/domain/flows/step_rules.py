@@ -134,6 +134,8 @@ def hold_again(job: Job, pending: int, context: Context, restart: Gate | None, *
         **options: The options of `lifecycle.retry`.
     """
     change = lifecycle.retry(job, pending + 1, context, **(options if restart is None else {"reset_attempts": True}))
+    if restart is not None:
+        change = replace(change, job=replace(change.job, compensates=False, compensating=False))
     flags = job.graph_flags | HELD | (0 if restart is None else UNRESOLVED)
     gate = job.gate if restart is None else None if restart == Gate() else restart
     return replace(change, job=replace(change.job, graph_flags=flags, gate=gate, started_at_ms=0))

@@ -1,4 +1,4 @@
-"""Limits on a job's checkpoints, and the rules that decide when its waits end (rules 10.1 to 10.6)."""
+"""Limits on a job's checkpoints, and the rules that decide when its waits end (rules 10.1 to 10.10)."""
 
 from __future__ import annotations
 
@@ -7,11 +7,21 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from anvilmq_broker.domain import backoff
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind, NewWait, Status
+from anvilmq_broker.domain.messages.checkpoints import Checkpoint, FailedTry, Kind, NewStep, NewWait, Status
+from anvilmq_broker.domain.messages.common import ErrorInfo
 
 NO_DEADLINE_MS: Final = 250_000_000_000_001
 """The due time of a job that only a signal or a child can wake. Clients never see it."""
+INBOX: Final = (Kind.SIGNAL, Kind.MESSAGE)
+WAITS: Final = (Kind.SLEEP, Kind.SIGNAL_WAIT, Kind.CALL, Kind.STEP_FAILURE, Kind.MESSAGE_WAIT, Kind.ANY_WAIT)
+_TIMERS: Final = (Kind.SLEEP, Kind.STEP_FAILURE, Kind.LATE_BRANCH)
+_TRIES_KEPT: Final = 5
+_EARLIER_MESSAGE_CHARS: Final = 200
+_MANY_CALLS: Final = 10
+_DELAY_PER_CALL_MS: Final = 20
+MAX_WAKE_DELAY_MS: Final = 10_000
 
 
 class Usage(NamedTuple):
@@ -24,17 +34,23 @@ class Usage(NamedTuple):
         return Usage(self.entries + len(checkpoints), self.size + sum(map(size_of, checkpoints)))
 
 
-# Together, these keep a delivery within one frame, which has room for 1 MiB beside the payload.
-CHECKPOINT_LIMIT: Final = Usage(1_000, 512 << 10)
-SIGNAL_LIMIT: Final = Usage(100, 128 << 10)
-"""Signals have their own limit, so that a sender cannot use up the space for a handler's steps."""
-ENCODED_OVERHEAD_BYTES: Final = 96
+# Together, these add about 3 MiB to a delivery, which fits in the largest gRPC message beside the largest payload.
+CHECKPOINT_LIMIT: Final = Usage(2_500, 2 << 20)
+SIGNAL_LIMIT: Final = Usage(1_000, 512 << 10)
+"""Signals and messages have their own limit, so that a sender cannot use up the space for a handler's steps."""
+ENCODED_OVERHEAD_BYTES: Final = 144
 """An upper bound on what a checkpoint adds to a delivery beside its size."""
 
 
 def size_of(checkpoint: Checkpoint) -> int:
     """Return the number of bytes that count toward a job's limit."""
-    return len(checkpoint.value) + len(f"{checkpoint.name}{checkpoint.content_type}{checkpoint.signal}".encode())
+    details = checkpoint.details
+    size = len(checkpoint.value) + len(f"{checkpoint.name}{checkpoint.content_type}{checkpoint.signal}".encode())
+    if details.error or details.signals:
+        errors = filter(None, (details.error, *(failed.error for failed in details.failed_tries)))
+        texts = (*details.signals, *(f"{error.type}{error.message}{error.stack}" for error in errors))
+        size += sum(len(text.encode()) + 4 for text in texts) + 32 * len(details.failed_tries)
+    return size
 
 
 def check_checkpoints(usage: Usage) -> Rejection | None:
@@ -48,11 +64,15 @@ def check_checkpoints(usage: Usage) -> Rejection | None:
 
 
 def check_signals(usage: Usage) -> Rejection | None:
-    """Return a rejection if a job cannot have this many signals."""
+    """Return a rejection if a job cannot have this many signals and messages."""
     if usage.entries > SIGNAL_LIMIT.entries:
-        return _over_limit("signals", usage.entries, SIGNAL_LIMIT.entries, "add a job for each event instead")
+        return _over_limit(
+            "signals and messages", usage.entries, SIGNAL_LIMIT.entries, "add a job for each event instead"
+        )
     if usage.size > SIGNAL_LIMIT.size:
-        return _over_limit("bytes of signals", usage.size, SIGNAL_LIMIT.size, "send a reference instead of the value")
+        return _over_limit(
+            "bytes of signals and messages", usage.size, SIGNAL_LIMIT.size, "send a reference instead of the value"
+        )
     return None
 
 
@@ -61,25 +81,103 @@ def _over_limit(what: str, value: int, limit: int, remedy: str) -> Rejection:
     return Rejection("CHECKPOINT_LIMIT", message, metadata={"value": str(value), "limit": str(limit)})
 
 
-def begin(wait: NewWait, stored: Iterable[Checkpoint], now_ms: int) -> Checkpoint:
-    """Record a wait for the first time. It has already ended if its signal arrived earlier."""
-    received = any(other.kind is Kind.SIGNAL and other.name == wait.signal for other in stored)
-    due_at_ms = 0 if wait.duration_ms is None else now_ms + wait.duration_ms
-    status = Status.DONE if received else Status.PENDING
-    return Checkpoint(wait.kind, wait.name, status, now_ms, due_at_ms, signal=wait.signal)
+def with_details(checkpoint: Checkpoint, **changes: object) -> Checkpoint:
+    """Return the checkpoint with some of its details changed."""
+    return replace(checkpoint, details=replace(checkpoint.details, **changes))
 
 
-def wake_at_ms(waits: Iterable[Checkpoint], now_ms: int) -> int:
+def begin(wait: NewWait, inbox: Iterable[Checkpoint], now_ms: int) -> Checkpoint:
+    """Record a wait for the first time. A wait for a signal has already ended if that signal arrived earlier."""
+    due_at_ms = wait.until_at_ms or (0 if wait.duration_ms is None else now_ms + wait.duration_ms)
+    begun = Checkpoint(wait.kind, wait.name, Status.PENDING, now_ms, due_at_ms, signal=wait.signal)
+    if wait.kind is Kind.SIGNAL_WAIT and any(accepts(begun, sent) for sent in inbox):
+        return end(begun, Status.DONE, now_ms)
+    return with_details(begun, signals=wait.signals)
+
+
+def end(wait: Checkpoint, status: Status, at_ms: int) -> Checkpoint:
+    """Return a wait that ended at the given time."""
+    return with_details(replace(wait, status=status), ended_at_ms=max(at_ms, wait.at_ms))
+
+
+def accepts(wait: Checkpoint, sent: Checkpoint) -> bool:
+    """Return whether a wait can receive a signal, or a message that no other wait has consumed."""
+    if sent.kind is Kind.MESSAGE:
+        return sent.status is Status.PENDING and sent.signal in wait.details.signals
+    if wait.kind is Kind.ANY_WAIT:
+        return sent.name in wait.details.signals
+    return wait.kind is Kind.SIGNAL_WAIT and sent.name == wait.signal
+
+
+def unread(stored: Sequence[Checkpoint]) -> list[str]:
+    """Return the names of the signals that no wait has asked for, and of the messages that none has consumed."""
+    awaited = {wait.signal for wait in stored if wait.kind in (Kind.SIGNAL_WAIT, Kind.ANY_WAIT)}
+    signals = (sent.name for sent in stored if sent.kind is Kind.SIGNAL and sent.name not in awaited)
+    messages = (sent.signal for sent in stored if sent.kind is Kind.MESSAGE and sent.status is Status.PENDING)
+    return list(dict.fromkeys((*signals, *messages)))
+
+
+def is_awaited(checkpoint: Checkpoint) -> bool:
+    """Return whether this is a wait that has not ended, and that the handler still had when it last suspended."""
+    return checkpoint.kind in WAITS and checkpoint.status is Status.PENDING and not checkpoint.details.abandoned
+
+
+def wake_at_ms(waits: Sequence[Checkpoint], stored: Iterable[Checkpoint], now_ms: int) -> int:
     """Return when a job that suspends now must run again, which is when the first of its waits ends."""
-    ends = (wait.due_at_ms or NO_DEADLINE_MS if wait.status is Status.PENDING else now_ms for wait in waits)
+    receiving = [wait for wait in waits if wait.details.signals]
+    after_calls_ms = now_ms + wake_delay_ms(sum(wait.kind is Kind.CALL and is_awaited(wait) for wait in waits))
+    ends = [
+        wait.due_at_ms or NO_DEADLINE_MS if is_awaited(wait) else after_calls_ms if wait.kind is Kind.CALL else now_ms
+        for wait in waits
+    ]
+    for other in stored:
+        if other.kind in INBOX and any(accepts(wait, other) for wait in receiving):
+            return now_ms
+        if other.kind in (Kind.COMPENSATION, Kind.LATE_BRANCH) and other.status is Status.PENDING:
+            ends.append(other.due_at_ms)
     return max(now_ms, min(ends))
+
+
+def wake_delay_ms(unfinished_calls: int) -> int:
+    """Return how long a caller stays suspended after one of its calls has finished (rule 10.5).
+
+    Each run replays every call, so waking the caller for each of many calls would take quadratic time.
+    """
+    return 0 if unfinished_calls < _MANY_CALLS else min(unfinished_calls * _DELAY_PER_CALL_MS, MAX_WAKE_DELAY_MS)
 
 
 def as_of(checkpoint: Checkpoint, now_ms: int) -> Checkpoint:
     """End a pending wait if its time has come. A signal that arrives from then on is too late for it."""
     if checkpoint.status is not Status.PENDING or not 0 < checkpoint.due_at_ms <= now_ms:
         return checkpoint
-    return replace(checkpoint, status=Status.DONE if checkpoint.kind is Kind.SLEEP else Status.TIMED_OUT)
+    return end(checkpoint, Status.DONE if checkpoint.kind in _TIMERS else Status.TIMED_OUT, checkpoint.due_at_ms)
+
+
+def fail_try(
+    stored: Checkpoint | None, item: NewStep, policy: backoff.Backoff, spread: float, now_ms: int
+) -> Checkpoint:
+    """Record a failed try of a step, and start its backoff unless it was the last (rule 10.7)."""
+    if stored is not None and (stored.status is Status.FAILED or stored.details.tries >= item.details.tries):
+        return stored
+    error, started_at_ms = item.details.error or ErrorInfo(), now_ms - item.details.duration_ms
+    failed = FailedTry(started_at_ms, now_ms, ErrorInfo(error.type, error.message[:_EARLIER_MESSAGE_CHARS]))
+    tries = (*(stored.details.failed_tries if stored else ()), failed)[-_TRIES_KEPT:]
+    details = replace(item.details, duration_ms=0, ended_at_ms=now_ms, failed_tries=tries)
+    is_last = item.status is Status.FAILED
+    due_at_ms = 0 if is_last else now_ms + backoff.next_delay_ms(item.backoff or policy, details.tries, spread)
+    first = stored or Checkpoint(Kind.STEP_FAILURE, item.name, at_ms=started_at_ms)
+    status = Status.FAILED if is_last else Status.PENDING
+    return replace(first, status=status, due_at_ms=due_at_ms, value=item.value, details=details)
+
+
+def observe(stored: Checkpoint | None, item: NewStep, now_ms: int) -> Checkpoint:
+    """Record how the handler saw a wait or a call end. The first outcome wins (rule 10.8)."""
+    if stored is not None and stored.details.turn:
+        return stored
+    wait = stored or Checkpoint(item.kind, item.name, at_ms=now_ms)
+    ended_at_ms = wait.details.ended_at_ms if wait.status is item.status else 0
+    details = replace(item.details, ended_at_ms=ended_at_ms or now_ms, signals=wait.details.signals)
+    return replace(wait, status=item.status, signal=item.signal or wait.signal, value=item.value, details=details)
 
 
 def visible_time(at_ms: int) -> int:

@@ -19,6 +19,7 @@ from anvilmq_broker.domain.jobs.transitions import (
     park,
     requeue,
     requeue_at_front,
+    stop_cancelled,
     transition,
 )
 from anvilmq_broker.domain.messages.attempts import ErrorInfo, Settlement
@@ -52,6 +53,9 @@ def settle(job: Job, item: Settlement, context: Context) -> Change:
     if job.cancel_requested:
         return _settled_as_cancelled(job, item, context)
     match item.outcome:
+        case SettleOutcome.COMPLETE if job.compensating:
+            after = finish(_record_settlement(job, item), State.CANCELLED, cancel_reason(job), context.now_ms)
+            return end_attempt(job, after, events.Kind.CANCELLED, AttemptOutcome.CANCELLED, context, item)
         case SettleOutcome.COMPLETE:
             return _complete(job, item, context)
         case SettleOutcome.FAIL:
@@ -66,7 +70,7 @@ def settle(job: Job, item: Settlement, context: Context) -> Change:
 
 def must_await(job: Job, item: Settlement) -> bool:
     """Return whether a completion must be rejected because the job has unfinished children (rule 5.5)."""
-    return job.pending > 0 and item.outcome == SettleOutcome.COMPLETE and not job.cancel_requested
+    return job.pending > 0 and item.outcome == SettleOutcome.COMPLETE and not (job.cancel_requested or job.compensating)
 
 
 def replayed_state(job: Job, item: Settlement) -> int | None:
@@ -83,7 +87,7 @@ def stall(job: Job, context: Context, worker_limit: int | None = None) -> Change
         limit = worker_limit
     refunded = replace(job, attempt=job.attempt - 1, stalled=job.stalled + 1)
     if job.cancel_requested:
-        after = finish(refunded, State.CANCELLED, cancel_reason(job), context.now_ms)
+        after = stop_cancelled(refunded, context)
     elif refunded.stalled > limit:
         after = finish(refunded, State.FAILED, FinishReason.STALLED, context.now_ms)
     elif job.starts_exhausted:
@@ -97,7 +101,7 @@ def stall(job: Job, context: Context, worker_limit: int | None = None) -> Change
 def time_out(job: Job, context: Context) -> Change:
     """Fail an attempt that exceeded its timeout, even if the worker is still renewing the lease (rule 1.4)."""
     if job.cancel_requested:
-        after = finish(job, State.CANCELLED, cancel_reason(job), context.now_ms)
+        after = stop_cancelled(job, context)
     elif job.attempt >= job.policy.max_attempts:
         after = finish(job, State.FAILED, FinishReason.ATTEMPT_TIMEOUT, context.now_ms)
     elif job.starts_exhausted:
@@ -138,8 +142,8 @@ def abandon(job: Job, context: Context) -> Change:
 
 def _take_back(job: Job, refunded: Job, context: Context) -> Change:
     if job.cancel_requested:
-        after = finish(refunded, State.CANCELLED, cancel_reason(job), context.now_ms)
-        return Change(job, after, events.Kind.CANCELLED)
+        after = stop_cancelled(refunded, context)
+        return Change(job, after, events.Kind.CANCELLED if after.terminal else events.Kind.RELEASED)
     return Change(job, requeue_at_front(refunded, context), events.Kind.RELEASED)
 
 
@@ -157,9 +161,9 @@ def _complete(job: Job, item: Settlement, context: Context) -> Change:
 
 def _fail(job: Job, item: Settlement, context: Context) -> Change:
     settled = _record_settlement(job, item)
-    if item.non_retryable:
+    if item.non_retryable and not item.tries_exhausted:
         after = finish(settled, State.FAILED, FinishReason.NON_RETRYABLE, context.now_ms)
-    elif job.attempt >= job.policy.max_attempts:
+    elif item.non_retryable or job.attempt >= job.policy.max_attempts:
         after = finish(settled, State.FAILED, FinishReason.ATTEMPTS_EXHAUSTED, context.now_ms)
     elif job.starts_exhausted:
         after = finish(settled, State.FAILED, FinishReason.MAX_STARTS, context.now_ms)
@@ -205,8 +209,9 @@ def _suspend(job: Job, item: Settlement, context: Context) -> Change:
 
 
 def _settled_as_cancelled(job: Job, item: Settlement, context: Context) -> Change:
-    after = finish(_record_settlement(job, item), State.CANCELLED, cancel_reason(job), context.now_ms)
-    return end_attempt(job, after, events.Kind.CANCELLED, AttemptOutcome.CANCELLED, context, item)
+    after = stop_cancelled(_record_settlement(job, item), context)
+    event = events.Kind.CANCELLED if after.terminal else events.Kind.RELEASED
+    return end_attempt(job, after, event, AttemptOutcome.CANCELLED, context, item)
 
 
 def _record_settlement(job: Job, item: Settlement) -> Job:

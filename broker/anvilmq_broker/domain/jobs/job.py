@@ -96,6 +96,8 @@ class Job(msgspec.Struct, frozen=True):
         successor: Whether the job is waiting for another job with the same deduplication ID to finish (keep-last mode).
             Until then, it stays out of the ready queue and its group.
         durable: Whether the job has checkpoints or signals.
+        compensates: Whether the handler has asked to run again if the job is cancelled (rule 10.10).
+        compensating: Whether the job has been cancelled, and is finishing its compensation.
         called: Whether the job's parent called it, and must be woken when it finishes.
         group_id: The job's group, if any. The group then decides the job's position in the ready queue, so the store
             ignores any position that a transition sets.
@@ -147,6 +149,8 @@ class Job(msgspec.Struct, frozen=True):
     durable: bool = False
     called: bool = False
     custom_id: str = ""
+    compensates: bool = False
+    compensating: bool = False
 
     @property
     def scheduler(self) -> str:
@@ -164,6 +168,11 @@ class Job(msgspec.Struct, frozen=True):
     def starts_exhausted(self) -> bool:
         """Whether the job has reached `max_starts` (rule 1.7)."""
         return self.starts - self.past_starts >= self.policy.max_starts
+
+    @property
+    def undoes_cancellation(self) -> bool:
+        """Whether a manual retry goes back to before the cancellation. After a failed compensation, it continues that."""
+        return self.compensating and self.state is State.CANCELLED
 
     def is_suspended(self, now_ms: int) -> bool:
         """Return whether the handler suspended the job in its last run, and nothing has woken it yet (rule 10.2)."""

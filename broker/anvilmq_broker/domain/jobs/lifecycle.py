@@ -18,6 +18,7 @@ from anvilmq_broker.domain.jobs.transitions import (
     finish,
     requeue,
     requeue_at_front,
+    stop_cancelled,
     transition,
 )
 from anvilmq_broker.domain.messages.common import JobRef
@@ -31,9 +32,9 @@ def unpark(job: Job, context: Context) -> Change | None:
     return None if job.successor else Change(job, requeue_at_front(job, context), events.Kind.RELEASED)
 
 
-def wake(job: Job, context: Context) -> Change:
-    """Make a suspended job due now (rule 10.3). It still waits for any children that it added without calling them."""
-    return Change(job, requeue(job, 0, context), events.Kind.PROMOTED)
+def wake(job: Job, context: Context, delay_ms: int = 0) -> Change:
+    """Make a suspended job due (rule 10.3). It still waits for any children that it added without calling them."""
+    return Change(job, requeue(job, delay_ms, context), events.Kind.PROMOTED if not delay_ms else events.Kind.RELEASED)
 
 
 def has_expired(starts: int, expires_at_ms: int, now_ms: int) -> bool:
@@ -57,13 +58,25 @@ def cancel(job: Job, reason: str, now_ms: int, caused_by: JobRef | None = None) 
     Args:
         caused_by: The scheduled run that replaces this job, which makes the finish reason REPLACED (rule 6.6).
     """
-    if job.terminal or job.cancel_requested:
+    if job.terminal or (job.cancel_requested and not job.compensates):
         return None
-    with_reason = replace(job, finish_message=reason, caused_by=caused_by)
+    with_reason = replace(job, finish_message=reason, caused_by=caused_by, compensates=False)
     if job.state is State.ACTIVE:
         return Change(job, replace(with_reason, cancel_requested=True), events.Kind.CANCEL_REQUESTED)
     after = finish(with_reason, State.CANCELLED, cancel_reason(with_reason), now_ms)
     return Change(job, after, events.Kind.CANCELLED)
+
+
+def cancel_gracefully(job: Job, reason: str, context: Context, caused_by: JobRef | None = None) -> Change | None:
+    """Like `cancel`, but let a handler that compensates run again before its job is cancelled (rule 10.10)."""
+    if not job.compensates or job.terminal or job.is_held:
+        return cancel(job, reason, context.now_ms, caused_by)
+    if job.cancel_requested or job.compensating:
+        return None
+    with_reason = replace(job, finish_message=reason, caused_by=caused_by)
+    is_active = job.state is State.ACTIVE
+    after = replace(with_reason, cancel_requested=True) if is_active else stop_cancelled(with_reason, context)
+    return Change(job, after, events.Kind.CANCEL_REQUESTED)
 
 
 def open_gate(job: Job, context: Context) -> Change:
@@ -123,6 +136,8 @@ def retry(
         finish_reason=0,
         finish_message="",
         cancel_requested=False,
+        compensates=job.compensates and not job.undoes_cancellation,
+        compensating=job.compensating and not job.undoes_cancellation,
         caused_by=None,
         expires_at_ms=0,
         pending=pending,

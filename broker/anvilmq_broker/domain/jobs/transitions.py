@@ -52,6 +52,14 @@ def cancel_reason(job: Job) -> FinishReason:
     return FinishReason.CANCEL_REQUESTED if job.caused_by is None else FinishReason.REPLACED
 
 
+def stop_cancelled(job: Job, context: Context) -> Job:
+    """Finish a job that was cancelled, or queue it so that its handler can compensate (rule 10.10)."""
+    if not job.compensates:
+        return finish(job, State.CANCELLED, cancel_reason(job), context.now_ms)
+    fresh = replace(job, cancel_requested=False, compensating=True, attempt=0, stalled=0, past_starts=job.starts)
+    return requeue(fresh, 0, context)
+
+
 def requeue(job: Job, delay_ms: int, context: Context) -> Job:
     due = context.now_ms + delay_ms
     if job.pending:

@@ -93,7 +93,8 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
     Attributes:
         cursor: The `next` of the previous batch.
         reason: The reason for a cancellation.
-        force: Whether active jobs may be deleted.
+        force: Whether to delete jobs that are active or that a workflow needs, to cancel without compensation, or to
+            promote sleeping handlers.
         older_than_ms: The minimum age for CLEAN.
         include_started: Whether DRAIN also removes jobs that have started before.
         remove_parents: Whether DRAIN also removes the parents in the queue that it would otherwise make runnable.

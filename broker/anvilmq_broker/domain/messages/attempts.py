@@ -6,6 +6,7 @@ import msgspec
 
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint, NewWait
+from anvilmq_broker.domain.messages.common import ErrorInfo as ErrorInfo  # noqa: PLC0414
 from anvilmq_broker.domain.messages.common import LeaseRef, Node, Value
 from anvilmq_broker.domain.state import InterruptCause, SettleOutcome
 
@@ -90,15 +91,6 @@ class Claimed(msgspec.Struct, frozen=True, array_like=True, tag=102):
     deliveries: list[Delivery]
 
 
-class ErrorInfo(Value, frozen=True):
-    """The error from a failed attempt, already truncated to the size limits."""
-
-    type: str = ""
-    message: str = ""
-    stack: str = ""
-    details_json: str = ""
-
-
 class Settlement(Value, frozen=True):
     """A worker's report of how an attempt ended. If `retry_after_ms` is None, the backoff policy applies."""
 
@@ -116,6 +108,8 @@ class Settlement(Value, frozen=True):
     waits: tuple[NewWait, ...] = ()
     uncounted: bool = False
     no_handler: bool = False
+    discarded_failures: tuple[str, ...] = ()
+    tries_exhausted: bool = False
 
 
 class Retention(Value, frozen=True):

@@ -6,8 +6,9 @@ from enum import IntEnum
 
 import msgspec
 
+from anvilmq_broker.domain.backoff import Backoff
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.messages.common import JobRef, LeaseRef, Value
+from anvilmq_broker.domain.messages.common import ErrorInfo, JobRef, LeaseRef, Value
 from anvilmq_broker.domain.state import State
 
 
@@ -19,6 +20,12 @@ class Kind(IntEnum):
     SIGNAL_WAIT = 3
     CALL = 4
     SIGNAL = 5
+    STEP_FAILURE = 6
+    MESSAGE = 7
+    MESSAGE_WAIT = 8
+    ANY_WAIT = 9
+    COMPENSATION = 10
+    LATE_BRANCH = 11
 
 
 class Status(IntEnum):
@@ -27,6 +34,41 @@ class Status(IntEnum):
     PENDING = 1
     DONE = 2
     TIMED_OUT = 3
+    FAILED = 4
+
+
+class FailedTry(Value, frozen=True):
+    """A try of a step that raised an error."""
+
+    started_at_ms: int
+    ended_at_ms: int
+    error: ErrorInfo
+
+
+class Details(Value, frozen=True):
+    """The parts of a checkpoint that SQL never examines. They are stored by position, so only append fields.
+
+    Attributes:
+        duration_ms: How long a step ran, or the time limit of a compensation.
+        turn: The order in which the handler saw this outcome, or 0 if it has not.
+        after_turn: The latest turn that the handler had seen when the step or wait began.
+        sequence: The signal or message that a wait received.
+        signals: The names that a MESSAGE_WAIT or ANY_WAIT accepts.
+        abandoned: Whether the handler no longer waited for this when it last suspended.
+        ended_job: Whether this failure ended the job, so that a manual retry discards it.
+    """
+
+    ended_at_ms: int = 0
+    duration_ms: int = 0
+    turn: int = 0
+    after_turn: int = 0
+    sequence: int = 0
+    signals: tuple[str, ...] = ()
+    error: ErrorInfo | None = None
+    tries: int = 0
+    failed_tries: tuple[FailedTry, ...] = ()
+    abandoned: bool = False
+    ended_job: bool = False
 
 
 class Checkpoint(Value, frozen=True):
@@ -35,8 +77,9 @@ class Checkpoint(Value, frozen=True):
     Attributes:
         at_ms: When the value was saved or the wait began.
         due_at_ms: When a sleep ends or a wait for a signal times out, or 0 if there is no such time.
-        signal: The name of the signal that a SIGNAL_WAIT waits for.
+        signal: The name of a MESSAGE, or of the signal or message that a wait is for.
         child: The job that a CALL added.
+        position: The order of creation, from 0. Signals and messages are numbered separately from the others.
     """
 
     kind: Kind
@@ -48,6 +91,8 @@ class Checkpoint(Value, frozen=True):
     content_type: str = ""
     signal: str = ""
     child: JobRef | None = None
+    position: int = 0
+    details: Details = Details()
 
 
 class NewWait(Value, frozen=True):
@@ -57,15 +102,23 @@ class NewWait(Value, frozen=True):
     name: str
     duration_ms: int | None = None
     signal: str = ""
+    signals: tuple[str, ...] = ()
+    until_at_ms: int = 0
 
 
 class NewStep(Value, frozen=True):
-    """The result of a step, sent by the worker that holds the lease."""
+    """The result of a step, or another outcome, sent by the worker that holds the lease. See StepResult in the API."""
 
     lease: LeaseRef
     name: str
     value: bytes
     content_type: str = ""
+    kind: Kind = Kind.STEP
+    status: Status = Status.DONE
+    details: Details = Details()
+    backoff: Backoff | None = None
+    signal: str = ""
+    message_id: str = ""
 
 
 class SaveSteps(msgspec.Struct, frozen=True, array_like=True, tag=650):
@@ -75,13 +128,14 @@ class SaveSteps(msgspec.Struct, frozen=True, array_like=True, tag=650):
 
 
 class SavedSteps(msgspec.Struct, frozen=True, array_like=True, tag=651):
-    """The items that were rejected with LEASE_LOST or CHECKPOINT_LIMIT."""
+    """The items that were rejected with LEASE_LOST or CHECKPOINT_LIMIT, and the backoffs of steps by item index."""
 
     rejected: list[Rejection] = []
+    backoffs_ms: dict[int, int] = {}
 
 
 class SendSignal(msgspec.Struct, frozen=True, array_like=True, tag=652):
-    """Store a signal with an unfinished job, and wake the job if it is waiting for it.
+    """Store a signal, or a message if it has an ID, with an unfinished job. Wake the job if it is waiting for it.
 
     Returns SentSignal, or rejects with JOB_NOT_FOUND, JOB_STATE, SIGNAL_EXISTS or CHECKPOINT_LIMIT.
     """
@@ -90,6 +144,8 @@ class SendSignal(msgspec.Struct, frozen=True, array_like=True, tag=652):
     name: str
     value: bytes = b""
     content_type: str = ""
+    message_id: str = ""
+    allowed: list[str] | None = None
 
 
 class SentSignal(msgspec.Struct, frozen=True, array_like=True, tag=653):

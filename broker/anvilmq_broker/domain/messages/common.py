@@ -45,3 +45,12 @@ class Node(Value, frozen=True):
 
 class Done(msgspec.Struct, frozen=True, array_like=True, tag=100):
     """The result of a successful command that returns no data."""
+
+
+class ErrorInfo(Value, frozen=True):
+    """The error from a failed attempt or step, already truncated to the size limits."""
+
+    type: str = ""
+    message: str = ""
+    stack: str = ""
+    details_json: str = ""

@@ -96,6 +96,7 @@ class CancelFlow(msgspec.Struct, frozen=True, array_like=True, tag=20):
     flow: JobRef
     reason: str = ""
     allowed: list[str] | None = None
+    force: bool = False
 
 
 class CancelledFlow(msgspec.Struct, frozen=True, array_like=True, tag=117):

@@ -25,6 +25,7 @@ class CancelJob(msgspec.Struct, frozen=True, array_like=True, tag=8):
     reason: str = ""
     cascade: bool = False
     allowed: list[str] | None = None
+    force: bool = False
 
 
 class CancelledJob(msgspec.Struct, frozen=True, array_like=True, tag=108):
@@ -59,9 +60,10 @@ class RetryJob(msgspec.Struct, frozen=True, array_like=True, tag=21):
 
 
 class RetriedJob(msgspec.Struct, frozen=True, array_like=True, tag=118):
-    """The job's state after RetryJob."""
+    """The job's state after RetryJob, and the steps that had run after a failure that it discarded (rule 10.6)."""
 
     state: State
+    later_steps: tuple[str, ...] = ()
 
 
 class DeleteJob(msgspec.Struct, frozen=True, array_like=True, tag=23):
@@ -149,6 +151,7 @@ class Wait(Value, frozen=True):
     behind_suspect: bool = False
     steps: tuple[str, ...] = ()
     checkpoints: list[Checkpoint] = []
+    unread: tuple[str, ...] = ()
 
 
 class JobRecord(Value, frozen=True):

@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, Final
 
-from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind, NewWait
+from anvilmq_broker.domain.jobs.checkpoints import INBOX, NO_DEADLINE_MS
+from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Details, Kind, NewStep, NewWait, Status
+from anvilmq_broker.domain.messages.common import ErrorInfo, LeaseRef
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import JSON, format_job_id
+from anvilmq_broker.gateway.convert.policies import parse_backoff
 from anvilmq_broker.gateway.errors import invalid, payload_too_large, too_many_entries
-from anvilmq_proto.v1 import worker_service_pb2
+from anvilmq_proto.v1 import types_pb2, worker_service_pb2
+
+_MAX_COUNT: Final = 1 << 30
+_MAX_ERROR_MESSAGE_BYTES: Final = 1 << 10
+_MAX_ERROR_STACK_BYTES: Final = 2 << 10
+_WITH_VALUE: Final = (Kind.STEP, *INBOX)
 
 
 def parse_value(message: Any, max_bytes: int) -> tuple[bytes, str]:
@@ -22,6 +30,48 @@ def parse_value(message: Any, max_bytes: int) -> tuple[bytes, str]:
     return value, validate.plain_text(content_type, "content_type", limits.MAX_CONTENT_TYPE_BYTES)
 
 
+def parse_step(message: worker_service_pb2.StepResult, lease: LeaseRef) -> NewStep:
+    """Parse the result of a step, or another outcome that a handler saves."""
+    value, content_type = parse_value(message, limits.MAX_RESULT_BYTES)
+    try:
+        kind, status = Kind(message.kind or Kind.STEP), Status(message.status or Status.DONE)
+    except ValueError:
+        raise invalid("kind", "kind and status must be values that this broker knows; upgrade the broker") from None
+    if (status is Status.PENDING and kind is not Kind.STEP_FAILURE) or (
+        kind is Kind.STEP_FAILURE and not message.tries
+    ):
+        raise invalid("status", "only a STEP_FAILURE can be PENDING, and it needs `tries`")
+    details = Details(
+        duration_ms=validate.duration(message.duration_ms, "duration_ms"),
+        turn=validate.number(message.turn, "turn", 0, _MAX_COUNT),
+        after_turn=validate.number(message.after_turn, "after_turn", 0, _MAX_COUNT),
+        sequence=validate.number(message.sequence, "sequence", 0, _MAX_COUNT),
+        tries=validate.number(message.tries, "tries", 0, _MAX_COUNT),
+        error=_parse_error(message.error) if message.HasField("error") else None,
+    )
+    backoff = parse_backoff(message.backoff) if message.HasField("backoff") else None
+    signal = message.signal and validate.name(message.signal, "signal")
+    message_id = message.message_id and validate.name(message.message_id, "message_id")
+    name = validate.name(message.name)
+    return NewStep(lease, name, value, content_type, kind, status, details, backoff, signal, message_id)
+
+
+def _parse_error(error: types_pb2.JobError) -> ErrorInfo:
+    """Truncate an error further than an attempt's, because it counts toward the job's limit."""
+    return ErrorInfo(
+        validate.truncate(error.type, limits.MAX_ERROR_TYPE_BYTES),
+        validate.truncate(error.message, _MAX_ERROR_MESSAGE_BYTES),
+        validate.truncate_start(error.stack, _MAX_ERROR_STACK_BYTES),
+    )
+
+
+def parse_discarded(names: Sequence[str]) -> tuple[str, ...]:
+    """Parse the names of the failures that a settlement discards."""
+    if names:
+        validate.batch(len(names), "discarded_failures", limits.MAX_WAITS, too_many_entries)
+    return tuple(validate.name(name, "discarded_failures") for name in names)
+
+
 def parse_waits(messages: Sequence[worker_service_pb2.Wait]) -> tuple[NewWait, ...]:
     """Parse the waits of a SUSPEND settlement."""
     validate.batch(len(messages), "waits", limits.MAX_WAITS, too_many_entries)
@@ -32,28 +82,50 @@ def _parse_wait(message: worker_service_pb2.Wait, path: str) -> NewWait:
     kind: int = message.kind
     name = validate.name(message.name, f"{path}.name")
     duration_ms = validate.duration(message.duration_ms, f"{path}.duration_ms")
+    timeout_ms = duration_ms if message.HasField("duration_ms") else None
     if kind == Kind.SLEEP:
-        return NewWait(Kind.SLEEP, name, duration_ms)
+        until_at_ms = validate.number(message.until_at_ms, f"{path}.until_at_ms", 0, NO_DEADLINE_MS - 1)
+        return NewWait(Kind.SLEEP, name, duration_ms, until_at_ms=until_at_ms)
     if kind == Kind.SIGNAL_WAIT:
-        signal = validate.name(message.signal or name, f"{path}.signal")
-        return NewWait(Kind.SIGNAL_WAIT, name, duration_ms if message.HasField("duration_ms") else None, signal)
-    if kind == Kind.CALL:
-        return NewWait(Kind.CALL, name)
-    raise invalid(f"{path}.kind", "must be SLEEP, SIGNAL_WAIT or CALL")
+        return NewWait(Kind.SIGNAL_WAIT, name, timeout_ms, validate.name(message.signal or name, f"{path}.signal"))
+    if kind in (Kind.MESSAGE_WAIT, Kind.ANY_WAIT):
+        validate.batch(len(message.signals), f"{path}.signals", limits.MAX_WAIT_SIGNALS, too_many_entries)
+        signals = tuple(validate.name(signal, f"{path}.signals") for signal in message.signals)
+        return NewWait(Kind(kind), name, timeout_ms, signals=signals)
+    if kind in (Kind.CALL, Kind.STEP_FAILURE):
+        return NewWait(Kind(kind), name)
+    raise invalid(f"{path}.kind", "must be SLEEP, SIGNAL_WAIT, MESSAGE_WAIT, ANY_WAIT, CALL or STEP_FAILURE")
 
 
 def append_checkpoints(target: Any, checkpoints: Iterable[Checkpoint]) -> None:
     """Append the checkpoints to a repeated Checkpoint field."""
     for checkpoint in checkpoints:
-        has_value = checkpoint.kind in (Kind.STEP, Kind.SIGNAL)
-        target.add(
+        details, is_step = checkpoint.details, checkpoint.kind is Kind.STEP
+        message = target.add(
             kind=checkpoint.kind,
             name=checkpoint.name,
             status=checkpoint.status,
             value=checkpoint.value,
-            content_type=checkpoint.content_type or JSON if has_value else "",
+            content_type=checkpoint.content_type or JSON if checkpoint.kind in _WITH_VALUE else "",
             created_at_ms=checkpoint.at_ms,
             due_at_ms=checkpoint.due_at_ms,
             signal=checkpoint.signal,
             child_job_id=format_job_id(checkpoint.child),
+            started_at_ms=checkpoint.at_ms - details.duration_ms if is_step else checkpoint.at_ms,
+            ended_at_ms=checkpoint.at_ms if is_step else details.ended_at_ms,
+            turn=details.turn,
+            after_turn=details.after_turn,
+            sequence=checkpoint.position + 1 if checkpoint.kind in INBOX else details.sequence,
+            signals=details.signals,
+            tries=details.tries,
+            abandoned=details.abandoned,
         )
+        if details.error is not None:
+            _put_error(message.error, details.error)
+        for failed in details.failed_tries:
+            added = message.failed_tries.add(started_at_ms=failed.started_at_ms, ended_at_ms=failed.ended_at_ms)
+            _put_error(added.error, failed.error)
+
+
+def _put_error(target: types_pb2.JobError, error: ErrorInfo) -> None:
+    target.type, target.message, target.stack = error.type, error.message, error.stack

@@ -189,6 +189,7 @@ def wait_message(record: Wait) -> types_pb2.WaitInfo:
         by_group=record.by_group,
         holder_state=proto_enum(record.holder_state),
         steps=record.steps,
+        unread=record.unread,
     )
     append_checkpoints(message.checkpoints, record.checkpoints)
     return message

@@ -42,7 +42,7 @@ def _parse_encoded(encoded: bytes) -> PolicyPatch:
         raise invalid("policy.max_starts", f"must be at least max_attempts ({max_attempts})")
     if policy.ignore_handler_limits:
         options = dict.fromkeys(HANDLER_LIMITS, QUEUE_DEFAULT) | options
-    return PolicyPatch(backoff=_parse_backoff(policy.backoff) if policy.HasField("backoff") else None, **options)
+    return PolicyPatch(backoff=parse_backoff(policy.backoff) if policy.HasField("backoff") else None, **options)
 
 
 def parse_numbers(message: Message, names: Iterable[str], path: str) -> dict[str, int]:
@@ -86,7 +86,8 @@ _POLICY_RANGES: Final = {
 }
 
 
-def _parse_backoff(message: types_pb2.Backoff) -> backoff.Backoff:
+def parse_backoff(message: types_pb2.Backoff) -> backoff.Backoff:
+    """Validate a backoff, and fill in its defaults."""
     default = backoff.DEFAULT
     delay, max_delay, jitter = default.delay_ms, default.max_delay_ms, default.jitter_permille
     if message.HasField("delay_ms"):

@@ -9,7 +9,7 @@ from anvilmq_broker.domain.messages.attempts import ErrorInfo, Settlement
 from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.state import SettleOutcome
 from anvilmq_broker.gateway import limits, validate
-from anvilmq_broker.gateway.convert.checkpoints import parse_waits
+from anvilmq_broker.gateway.convert.checkpoints import parse_discarded, parse_waits
 from anvilmq_broker.gateway.convert.common import JSON
 from anvilmq_broker.gateway.errors import invalid, lease_lost, payload_too_large, required
 from anvilmq_proto.v1 import types_pb2, worker_service_pb2
@@ -70,8 +70,9 @@ def _parse_other_outcome(item: worker_service_pb2.Settlement, outcome: int, ref:
             retry_after = validate.duration(item.retry_after_ms, "retry_after_ms", limits.MAX_BACKOFF_MS)
         error = parse_error(item.error) if item.HasField("error") else None
         return Settlement(
-            ref.number, ref.created_ms, ref.token, SettleOutcome.FAIL, b"", "", error, item.non_retryable, retry_after
-        )
+            ref.number, ref.created_ms, ref.token, SettleOutcome.FAIL, b"", "", error, item.non_retryable, retry_after,
+            discarded_failures=parse_discarded(item.discarded_failures), tries_exhausted=item.tries_exhausted,
+        )  # fmt: skip
     if outcome == worker_service_pb2.SETTLE_OUTCOME_RELEASE:
         delay = validate.duration(item.delay_ms, "delay_ms")
         reason = validate.text(item.reason, "reason", limits.MAX_REASON_BYTES)
@@ -85,6 +86,7 @@ def _parse_other_outcome(item: worker_service_pb2.Settlement, outcome: int, ref:
             uncounted=item.uncounted,
             # Workers that do not know the field say so only in their reason.
             no_handler=item.no_handler if item.HasField("no_handler") else "no handler" in reason,
+            discarded_failures=parse_discarded(item.discarded_failures),
         )
     if outcome == worker_service_pb2.SETTLE_OUTCOME_AWAIT_CHILDREN:
         return Settlement(ref.number, ref.created_ms, ref.token, SettleOutcome.AWAIT_CHILDREN)

@@ -63,7 +63,7 @@ async def redrive_jobs(context: Context, call: Call, request: job_pb.RedriveJobs
 
 async def promote_jobs(context: Context, call: Call, request: job_pb.PromoteJobsRequest) -> job_pb.PromoteJobsResponse:
     """Promote the delayed jobs that match a filter."""
-    command = BulkBatch(BulkAction.PROMOTE, _job_filter(call, request, [State.DELAYED]))
+    command = BulkBatch(BulkAction.PROMOTE, _job_filter(call, request, [State.DELAYED]), force=request.include_sleeping)
     result, page = await _run(context, call, request, command)
     return job_pb.PromoteJobsResponse(promoted_count=result.changed, **page)
 
@@ -72,7 +72,7 @@ async def cancel_jobs(context: Context, call: Call, request: job_pb.CancelJobsRe
     """Cancel the unfinished jobs that match a filter."""
     states = _parse_states(request.filter.states or _UNFINISHED, _UNFINISHED)
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
-    command = BulkBatch(BulkAction.CANCEL, _job_filter(call, request, states), reason=reason)
+    command = BulkBatch(BulkAction.CANCEL, _job_filter(call, request, states), reason=reason, force=request.force)
     result, page = await _run(context, call, request, command)
     return job_pb.CancelJobsResponse(
         cancelled_count=result.changed, signalled_count=result.signalled, skipped_count=result.skipped, **page

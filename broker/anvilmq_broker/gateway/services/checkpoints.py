@@ -6,12 +6,12 @@ import msgspec
 
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.messages.checkpoints import NewStep, SavedSteps, SaveSteps, SendSignal, SentSignal
+from anvilmq_broker.domain.messages.checkpoints import SavedSteps, SaveSteps, SendSignal, SentSignal
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.receipts import GetReceipt, ReceiptFound
 from anvilmq_broker.gateway import limits, status, validate
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.convert.checkpoints import parse_value
+from anvilmq_broker.gateway.convert.checkpoints import parse_step, parse_value
 from anvilmq_broker.gateway.convert.common import proto_enum
 from anvilmq_broker.gateway.convert.settlements import parse_lease
 from anvilmq_broker.gateway.errors import Rejected, invalid, with_index
@@ -37,7 +37,10 @@ class StepBatch(msgspec.Struct):
         errors = {rejection.index: rejection for rejection in self.rejections}
         errors |= {self.request_indexes[rejection.index]: rejection for rejection in outcome.rejected}
         items = [status.item_error(errors[index], index) for index in sorted(errors)]
-        return worker_service_pb2.SaveStepsResponse(seq=self.seq, errors=items)
+        backoffs = {self.request_indexes[index]: delay_ms for index, delay_ms in outcome.backoffs_ms.items()}
+        count = len(self.request_indexes) + len(self.rejections) if backoffs else 0
+        backoffs_ms = [backoffs.get(index, 0) for index in range(count)]
+        return worker_service_pb2.SaveStepsResponse(seq=self.seq, errors=items, backoffs_ms=backoffs_ms)
 
 
 def step_batch(request: worker_service_pb2.SaveStepsRequest, path: str = "") -> tuple[SaveSteps, StepBatch]:
@@ -47,8 +50,7 @@ def step_batch(request: worker_service_pb2.SaveStepsRequest, path: str = "") -> 
     items = []
     for index, step in enumerate(request.steps):
         try:
-            value, content_type = parse_value(step, limits.MAX_RESULT_BYTES)
-            items.append(NewStep(parse_lease(step), validate.name(step.name), value, content_type))
+            items.append(parse_step(step, parse_lease(step)))
         except Rejected as error:
             batch.rejections.append(with_index(error.rejection, index))
         else:
@@ -67,14 +69,18 @@ async def save_steps(
 async def signal_job(
     context: Context, call: Call, request: job_service_pb2.SignalJobRequest
 ) -> job_service_pb2.SignalJobResponse:
-    """Send a signal to a job."""
+    """Send a signal or a message to a job."""
     name = validate.name(request.name)
+    message_id = request.message_id and validate.name(request.message_id, "message_id")
+    if message_id.startswith("#"):
+        raise invalid("message_id", "must not start with '#', which is reserved for signals that were set aside")
     value, content_type = parse_value(request, limits.MAX_SIGNAL_BYTES)
     if not (value or content_type):
         # Handlers see a timeout as null, so a signal without a value must not look the same.
         value = b"true"
     ref = await _find_target(context, call, request)
-    result = await context.submit(SendSignal(ref, name, value, content_type), SentSignal, call.source)
+    command = SendSignal(ref, name, value, content_type, message_id, call.allowed)
+    result = await context.submit(command, SentSignal, call.source)
     return job_service_pb2.SignalJobResponse(
         job_id=ids.encode(ref.created_ms, ref.number),
         state=proto_enum(result.state),

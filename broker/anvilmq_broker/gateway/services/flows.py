@@ -262,7 +262,7 @@ async def cancel_flow(context: Context, call: Call, request: pb.CancelFlowReques
     """Cancel the unfinished nodes of a flow."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     flow = await _find_flow(context, call, request.flow_id)
-    command = CancelFlow(flow, reason, call.allowed)
+    command = CancelFlow(flow, reason, call.allowed, request.force)
     result = await context.submit(command, CancelledFlow, call.source)
     return pb.CancelFlowResponse(cancelled_count=result.cancelled, signalled_count=result.signalled)
 

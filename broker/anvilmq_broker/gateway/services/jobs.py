@@ -271,7 +271,7 @@ async def cancel_job(context: Context, call: Call, request: pb.CancelJobRequest)
     """Cancel a job. A finished job is left unchanged."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     ref = await find_ref(context, call, request.job_id)
-    command = CancelJob(ref, reason, request.cascade, call.allowed)
+    command = CancelJob(ref, reason, request.cascade, call.allowed, request.force)
     result = await context.submit(command, CancelledJob, call.source)
     return pb.CancelJobResponse(
         state=proto_enum(result.state), signalled=result.signalled, ended_before=result.ended_before
@@ -294,7 +294,7 @@ async def retry_job(context: Context, call: Call, request: pb.RetryJobRequest) -
         lifo=request.lifo,
     )
     result = await context.submit(command, RetriedJob)
-    return pb.RetryJobResponse(state=proto_enum(result.state))
+    return pb.RetryJobResponse(state=proto_enum(result.state), later_steps=result.later_steps)
 
 
 def check_retry_options(request: pb.RetryJobRequest | pb.RetryJobsRequest) -> None:

@@ -11,7 +11,6 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import checkpoints, view
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.attempts import LogLine
-from anvilmq_broker.domain.messages.checkpoints import Status
 from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.jobs import AttemptRecord, GetJob, JobFound, ListJobLogs, LogPage, Wait
 from anvilmq_broker.domain.state import WaitReason
@@ -65,8 +64,13 @@ def _describe(
         loaded = checkpoint_rows.load(db, [job.number], steps=query.full)[job.number]
         stored = [checkpoints.as_of(checkpoint, now_ms) for checkpoint in loaded]
         if wait is not None and wait.reason is WaitReason.DELAY and job.is_suspended(now_ms):
-            pending = [checkpoint for checkpoint in stored if checkpoint.status is Status.PENDING]
-            wait = msgspec.structs.replace(wait, reason=WaitReason.SUSPENDED, checkpoints=pending)
+            wait = msgspec.structs.replace(
+                wait,
+                reason=WaitReason.SUSPENDED,
+                since_at_ms=max(wait.since_at_ms, job.started_at_ms),
+                checkpoints=list(filter(checkpoints.is_awaited, stored)),
+                unread=tuple(checkpoints.unread(stored)[:10]),
+            )
     if query.full:
         rules = cache.queues[job.queue].rules
         record = view.full_record(job, body, attempts, rules, wait, node)

@@ -81,6 +81,7 @@ def job_flags(job: Job) -> int:
         bits |= schema.TIMEOUT_SOURCE
     if job.durable or job.called:
         bits |= (schema.DURABLE if job.durable else 0) | (schema.CALLED if job.called else 0)
+        bits |= (schema.COMPENSATES if job.compensates else 0) | (schema.COMPENSATING if job.compensating else 0)
     return bits if job.flow is None else bits | schema.NODE | job.graph_flags << schema.GRAPH_SHIFT
 
 
@@ -134,6 +135,8 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         successor=bool(flags & schema.SUCCESSOR),
         durable=bool(flags & schema.DURABLE),
         called=bool(flags & schema.CALLED),
+        compensates=bool(flags & schema.COMPENSATES),
+        compensating=bool(flags & schema.COMPENSATING),
         graph_flags=flags >> schema.GRAPH_SHIFT & 0xF,
         **fields,
     )

@@ -1,50 +1,65 @@
 -- name: checkpoint_usage
--- Get each job's lease token and flags, with the number and size of its checkpoints apart from signals.
+-- Get each job's lease tokens and flags, with the number and size of its checkpoints apart from signals and messages.
 -- each: id int
-SELECT j.id, j.created_ms, j.queue_id, j.token, j.traits, count(c.size), CAST(coalesce(sum(c.size), 0) AS bigint)
-FROM jobs AS j LEFT JOIN checkpoints AS c ON c.job_id = j.id AND c.kind < KIND_SIGNAL
+SELECT
+    j.id, j.created_ms, j.queue_id, j.token, j.last_token, j.traits, count(c.size),
+    CAST(coalesce(sum(c.size), 0) AS bigint), coalesce(max(c.position) + 1, 0)
+FROM jobs AS j LEFT JOIN checkpoints AS c ON c.job_id = j.id AND c.kind + 0 NOT IN (KIND_SIGNAL, KIND_MESSAGE)
 WHERE j.id IN (SELECT :id FROM rows) GROUP BY j.id;
 
--- name: saved_steps
--- Select the steps that have already been saved.
--- rows: job_id int, name text
-SELECT c.job_id, c.name
-FROM rows CROSS JOIN checkpoints AS c ON c.job_id = :job_id AND c.kind = KIND_STEP AND c.name = :name;
-
--- name: insert_checkpoints
--- Store new checkpoints.
--- params: at_ms int
--- rows: job_id int, kind small, name text, position small, status small, size small, due_at int, signal text, child_id int
--- rows: content_type text, value blob
-INSERT INTO checkpoints (job_id, kind, name, position, status, size, at_ms, due_at, signal, child_id, content_type, value)
-SELECT :job_id, :kind, :name, :position, :status, :size, :at_ms, :due_at, :signal, :child_id, :content_type, :value
-FROM rows WHERE true;
-
--- name: mark_durable
--- Record that jobs have checkpoints, which claims must then load.
--- each: id int
-UPDATE jobs SET traits = traits | FLAG_DURABLE WHERE id IN (SELECT :id FROM rows);
+-- name: find_checkpoints
+-- Get checkpoints by kind and name.
+-- rows: job_id int, kind small, name text
+SELECT
+    c.job_id, c.at_ms, c.position, c.kind, c.name, c.status, c.due_at, c.value, c.content_type, c.signal, c.details,
+    k.id, k.created_ms, k.finished_at
+FROM rows CROSS JOIN checkpoints AS c ON c.job_id = :job_id AND c.kind = :kind AND c.name = :name
+LEFT JOIN jobs AS k ON k.id = c.child_id;
 
 -- name: get_checkpoints
--- Get the checkpoints of several jobs, from the given kind upward. A call is pending while its child is unfinished.
+-- Get the checkpoints of several jobs, from the given kind upward.
 -- params: first_kind small
 -- each: job_id int
 SELECT
-    c.job_id, c.at_ms, c.position, c.kind, c.name, CASE WHEN k.state + 0 < COMPLETED THEN WAIT_PENDING ELSE c.status END,
-    c.due_at, c.value, c.content_type, c.signal, k.id, k.created_ms
+    c.job_id, c.at_ms, c.position, c.kind, c.name, c.status, c.due_at, c.value, c.content_type, c.signal, c.details,
+    k.id, k.created_ms, k.finished_at
 FROM rows CROSS JOIN checkpoints AS c ON c.job_id = :job_id AND c.kind >= :first_kind
 LEFT JOIN jobs AS k ON k.id = c.child_id;
+
+-- name: put_checkpoints
+-- Store new checkpoints, and change existing ones.
+-- rows: job_id int, kind small, name text, position small, status small, size small, at_ms int, due_at int, signal text
+-- rows: child_id int, content_type text, value blob, details blob
+INSERT INTO checkpoints (job_id, kind, name, position, status, size, at_ms, due_at, signal, child_id, content_type, value, details)
+SELECT :job_id, :kind, :name, :position, :status, :size, :at_ms, :due_at, :signal, :child_id, :content_type, :value, :details
+FROM rows WHERE true
+ON CONFLICT (job_id, kind, name) DO UPDATE SET
+    status = excluded.status, size = excluded.size, at_ms = excluded.at_ms, due_at = excluded.due_at,
+    signal = excluded.signal, value = excluded.value, details = excluded.details;
+
+-- name: remove_checkpoints
+-- Delete checkpoints by kind and name.
+-- params: job_id int, kind small, name text
+DELETE FROM checkpoints WHERE job_id = :job_id AND kind = :kind AND name = :name;
+
+-- name: set_durable_flags
+-- Record that jobs have checkpoints, which claims must then load, or that they compensate.
+-- params: flags small
+-- each: id int
+UPDATE jobs SET traits = traits | :flags WHERE id IN (SELECT :id FROM rows);
 
 -- name: checkpoint_sizes
 -- Get the number and size of each job's checkpoints, including signals.
 -- each: job_id int
 SELECT job_id, count(*), CAST(sum(size) AS bigint) FROM checkpoints WHERE job_id IN (SELECT :job_id FROM rows) GROUP BY job_id;
 
--- name: end_waits
--- Record how waits ended.
--- rows: job_id int, kind small, name text, status small
-UPDATE checkpoints SET status = :status FROM rows
-WHERE checkpoints.job_id = :job_id AND checkpoints.kind = :kind AND checkpoints.name = :name;
+-- name: unfinished_calls
+-- Count the called jobs that each of these jobs is still waiting for.
+-- each: job_id int
+SELECT :job_id, (
+    SELECT count(*) FROM checkpoints AS c CROSS JOIN jobs AS k ON k.id = c.child_id
+    WHERE c.job_id = :job_id AND c.kind + 0 = KIND_CALL AND k.state + 0 < COMPLETED
+) FROM rows;
 
 -- name: callers_of
 -- List the jobs that called these children.
@@ -63,5 +78,5 @@ UPDATE checkpoints SET at_ms = at_ms - :back_ms, due_at = due_at - :back_ms WHER
 
 -- name: export_checkpoints
 -- Export all checkpoints.
-SELECT job_id, kind, name, position, status, size, at_ms, due_at, signal, child_id, content_type, value
+SELECT job_id, kind, name, position, status, size, at_ms, due_at, signal, child_id, content_type, value, details
 FROM checkpoints ORDER BY job_id, kind, name;

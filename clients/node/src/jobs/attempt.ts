@@ -38,6 +38,23 @@ export interface Holder {
   onError(error: unknown): void;
 }
 
+/** How a run ended: with a result, with something thrown, or with waits to suspend the job for. */
+export interface Outcome {
+  result?: unknown;
+  failure?: { thrown: unknown };
+  waits?: Init<api.Wait>[];
+}
+
+/** Lets the run of a durable processor take part in the attempt's outcome. */
+export interface DurableHooks {
+  /** Receives the processor's outcome. The run calls `endRun` when its other branches have ended too. */
+  onProcessorEnd(outcome: Outcome): void;
+  /** Returns the fields that say how a failure relates to the saved failures of steps. */
+  amendFailure(thrown: unknown, nonRetryable: boolean): Init<api.Settlement>;
+  /** Returns the saved failures that no step or wait followed. */
+  unusedFailures(): string[];
+}
+
 type Retry = Pick<Init<api.Settlement>, "nonRetryable" | "retryAfterMs">;
 export const NO_RETRY: Retry = { nonRetryable: true };
 
@@ -73,8 +90,9 @@ export class Attempt implements Sized {
   error: Error | undefined;
   interruption: AnvilError | undefined;
   reporter: { pending: Promise<void> | undefined } | undefined;
-  /** Ends the run of a processor that must wait. It is set while a worker's processor is running. */
-  onSuspend: ((waits: Init<api.Wait>[]) => void) | undefined;
+  /** Ends the run of a processor. It is set while a worker's processor is running. */
+  endRun: ((outcome: Outcome) => void) | undefined;
+  durable: DurableHooks | undefined;
   #controller: AbortController | undefined;
 
   constructor(
@@ -115,12 +133,16 @@ export class Attempt implements Sized {
   /** Calls a processor, and resolves to its result, or to undefined as soon as it has suspended the job. */
   run(processor: () => unknown): Promise<unknown> {
     return new Promise((resolve, reject) => {
-      this.onSuspend = (waits) => {
-        if (!this.settlement) this.#record(api.SettleOutcome.SUSPEND, { waits });
-        this.size += waits.length * OVERHEAD_BYTES * 2;
-        resolve(undefined);
+      this.endRun = ({ result, failure, waits }) => {
+        if (waits && !this.settlement) this.#record(api.SettleOutcome.SUSPEND, { waits });
+        for (const { signals } of waits ?? []) this.size += OVERHEAD_BYTES * (2 + (signals?.length ?? 0));
+        if (failure) reject(failure.thrown);
+        else resolve(result);
       };
-      Promise.resolve(processor()).then(resolve, reject);
+      Promise.resolve(processor()).then(
+        (result) => (this.durable ? this.durable.onProcessorEnd({ result }) : resolve(result)),
+        (thrown) => (this.durable ? this.durable.onProcessorEnd({ failure: { thrown } }) : reject(thrown)),
+      );
     });
   }
 
@@ -166,12 +188,20 @@ export class Attempt implements Sized {
   /** Decides whether and when a failed attempt is retried, as far as that is not up to the broker. */
   async planRetry(thrown: unknown, job: unknown): Promise<Retry> {
     const { attempt, maxAttempts, starts, headers } = this.delivery;
-    const { backoffStrategy, maxStarts } = this.holder;
+    if (this.holder.maxStarts && starts >= this.holder.maxStarts) return NO_RETRY;
+    return this.planTry(thrown, job, { attempt, maxAttempts, strategy: headers[BACKOFF_HEADER] });
+  }
+
+  /** Like `planRetry`, for anything that counts its own tries. `strategy` names a custom backoff. */
+  async planTry(
+    thrown: unknown,
+    job: unknown,
+    { attempt, maxAttempts, strategy: type }: { attempt: number; maxAttempts: number; strategy: string | undefined },
+  ): Promise<Retry> {
+    const { backoffStrategy } = this.holder;
     const error = toError(thrown);
     // Checking the name also recognizes the class from BullMQ or from another copy of this package.
     if (error instanceof UnrecoverableError || error.name === "UnrecoverableError") return NO_RETRY;
-    if (maxStarts && starts >= maxStarts) return NO_RETRY;
-    const type = headers[BACKOFF_HEADER];
     if (!type || attempt >= maxAttempts) return {};
     try {
       if (!backoffStrategy)
@@ -187,13 +217,11 @@ export class Attempt implements Sized {
 
   fail(thrown: unknown, retry: Retry): void {
     this.error = toError(thrown);
-    const error = {
-      type: truncate(typeOf(this.error), MAX_MESSAGE_LENGTH),
-      message: truncate(toText(this.error.message), MAX_MESSAGE_LENGTH),
-      stack: truncate(stackWithCauses(this.error), MAX_STACK_LENGTH),
-    };
+    const error = describeError(this.error);
     this.size = OVERHEAD_BYTES + Buffer.byteLength(error.type + error.message + error.stack);
-    this.#record(api.SettleOutcome.FAIL, { error, ...retry });
+    const amended = this.durable?.amendFailure(thrown, retry.nonRetryable ?? false);
+    this.size += OVERHEAD_BYTES * (amended?.discardedFailures?.length ?? 0);
+    this.#record(api.SettleOutcome.FAIL, { error, ...retry, ...amended });
   }
 
   /** Returns the job to its queue without using an attempt. */
@@ -203,7 +231,11 @@ export class Attempt implements Sized {
 
   /** Releases the job at its processor's request, which it can make any number of times. */
   postpone(delayMs: number): void {
-    this.#record(api.SettleOutcome.RELEASE, { delayMs, uncounted: true });
+    this.#record(api.SettleOutcome.RELEASE, {
+      delayMs,
+      uncounted: true,
+      discardedFailures: this.durable?.unusedFailures(),
+    });
   }
 
   awaitChildren(): void {
@@ -247,6 +279,16 @@ export class Attempt implements Sized {
   #record(outcome: api.SettleOutcome, details: Init<api.Settlement>): void {
     this.settlement = { jobId: this.jobId, leaseToken: this.leaseToken, outcome, ...details };
   }
+}
+
+/** Converts anything that was thrown to the broker's form of an error. */
+export function describeError(thrown: unknown): { type: string; message: string; stack: string } {
+  const error = toError(thrown);
+  return {
+    type: truncate(typeOf(error), MAX_MESSAGE_LENGTH),
+    message: truncate(toText(error.message), MAX_MESSAGE_LENGTH),
+    stack: truncate(stackWithCauses(error), MAX_STACK_LENGTH),
+  };
 }
 
 function toError(thrown: unknown): Error {

@@ -1,3 +1,4 @@
+import { randomUUID } from "node:crypto";
 import { status } from "@grpc/grpc-js";
 import { type Emitter, notify } from "../common/async";
 import { AnvilError, describeFailure, describeReason, ignoreNotFound } from "../common/errors";
@@ -10,7 +11,10 @@ import { JOB_FIELDS, type JobsOptions, toDelay } from "../producer/job-options";
 import { isFinished, readChildren, readJob } from "../queries/lookup";
 import type { Connection } from "../transport/connection";
 import { type Attempt, claimedAttempts } from "./attempt";
-import { checkCheckpointName, Replay, type SignalWaitOptions } from "./durable";
+import { Calls } from "./durable-calls";
+import { checkCheckpointName, permanently, Run } from "./durable-run";
+import { type StepOptions, Steps } from "./durable-steps";
+import { checkWaitOptions, type Received, type ReceiveOptions, type SignalWaitOptions, Waits } from "./durable-waits";
 import { Reporter } from "./reporter";
 
 export type JobProgress = string | boolean | number | object;
@@ -69,7 +73,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   readonly #queue: string;
   readonly #attempt: Attempt | undefined;
   #reporter: Reporter | undefined;
-  #replay: Replay | undefined;
+  #durableParts: { run: Run; steps: Steps; waits: Waits; calls: Calls } | undefined;
 
   constructor(owner: JobOwner, brokerId: string, fields: JobFields, attempt?: Attempt) {
     this.#owner = owner;
@@ -158,24 +162,73 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   /**
    * Calls `run(...args)` and saves its result as JSON, or returns the result that an earlier run of the processor saved.
    *
-   * @param name A name that is unique within the job. In a loop, include the index.
+   * If `run` throws, it is tried again with the job's `attempts` and `backoff`. Its last error is saved, and every later
+   * run gets the same one. If the processor does not catch that error, the job fails.
+   *
+   * @param name A name that is unique within the job, or the name with the step's own options. In a loop, include the index.
    */
   async step<Value, Args extends unknown[]>(
-    name: string,
+    name: string | StepOptions,
     run: (...args: Args) => Value,
     ...args: Args
   ): Promise<Awaited<Value>> {
-    return (await this.#durable("step").step(name, run as (...args: unknown[]) => unknown, args)) as Awaited<Value>;
+    return (await this.#durable("step").steps.result(
+      name,
+      run as (...args: unknown[]) => unknown,
+      args,
+    )) as Awaited<Value>;
   }
 
-  /** Suspends the job for `duration` milliseconds. The processor then runs again from the top, and this call returns. */
-  async sleep(name: string, duration: number): Promise<void> {
-    await this.#durable("sleep").sleep(name, duration);
+  /** Suspends the job for some milliseconds, or until a date. The processor then runs again, and this call returns. */
+  async sleep(name: string, duration: number | Date): Promise<void> {
+    await this.#durable("sleep").waits.sleep(name, duration);
   }
 
   /** Suspends the job until it has received the signal. Returns the signal's value, or null after the timeout. */
-  async waitForSignal<Value = Untyped>(signal: string, options: SignalWaitOptions = {}): Promise<Value | null> {
-    return (await this.#durable("waitForSignal").waitForSignal(signal, options)) as Value | null;
+  async waitForSignal<Value = Untyped>(signal: string, options: SignalWaitOptions<Value> = {}): Promise<Value | null> {
+    const { waits } = this.#durable("waitForSignal");
+    permanently(() => checkWaitOptions(options, "options"));
+    return (
+      (await waits.receive(api.CheckpointKind.SIGNAL_WAIT, options.name ?? signal, [signal], options))?.value ?? null
+    );
+  }
+
+  /**
+   * Consumes the oldest unread message with the given name, and returns its value, or null after the timeout.
+   *
+   * @param name A name for this wait that is unique within the job. In a loop, include the index.
+   */
+  async receive<Value = Untyped>(
+    name: string,
+    message: string,
+    options: ReceiveOptions<Value> = {},
+  ): Promise<Value | null> {
+    const { waits } = this.#durable("receive");
+    return (await waits.receive(api.CheckpointKind.MESSAGE_WAIT, name, [message], options))?.value ?? null;
+  }
+
+  /** Returns the first of several signals or messages, or null after the timeout. A message is consumed. */
+  async waitForAny<Value = Untyped>(
+    name: string,
+    signals: string[],
+    options: ReceiveOptions<Value> = {},
+  ): Promise<Received<Value> | null> {
+    return this.#durable("waitForAny").waits.receive(api.CheckpointKind.ANY_WAIT, name, signals, options);
+  }
+
+  /**
+   * Lets this processor undo its work if the job is cancelled from now on.
+   *
+   * The processor then runs again, and the step or wait that it had reached throws an AnvilError with the reason
+   * CANCEL_REQUESTED. The job is cancelled when the processor ends, or fails after `timeout`, which defaults to an hour.
+   */
+  async compensateOnCancel({ timeout = 3_600_000 }: { timeout?: number } = {}): Promise<void> {
+    await this.#durable("compensateOnCancel").waits.compensateOnCancel(timeout);
+  }
+
+  /** Returns whether an earlier run of this job got further than this point. */
+  isReplaying(): boolean {
+    return this.#durable("isReplaying").run.isReplaying;
   }
 
   /**
@@ -184,7 +237,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
    * @throws AnvilError with the reason JOB_FAILED or JOB_CANCELLED.
    */
   async call<Value = Untyped>(name: string, job: FlowJob): Promise<Value> {
-    return (await this.#durable("call").call(name, job)) as Value;
+    return (await this.#durable("call").calls.result(name, job)) as Value;
   }
 
   /** Stores a signal for `waitForSignal`. `late` is true if the job had already stopped waiting because of a timeout. */
@@ -193,6 +246,19 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     const request = { jobId: this.brokerId, name, value: encodePayload(value, "value") };
     await this.connection.require("durable_handlers");
     return { late: (await this.connection.call("SignalJob", request)).late };
+  }
+
+  /** Stores a message for `receive`. Sending the same `messageId` again has no effect. */
+  async sendMessage(
+    name: string,
+    value: unknown = true,
+    { messageId = randomUUID() }: { messageId?: string } = {},
+  ): Promise<void> {
+    checkCheckpointName(name, "name");
+    checkCheckpointName(messageId, "messageId");
+    const request = { jobId: this.brokerId, name, value: encodePayload(value, "value"), messageId };
+    await this.connection.require("durable_outcomes");
+    await this.connection.call("SignalJob", request);
   }
 
   async updateData(data: Data): Promise<void> {
@@ -222,9 +288,9 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     this.delay = 0;
   }
 
-  /** Cancels the job. If it is running in any worker, its `signal` aborts. */
-  async cancel(reason = ""): Promise<void> {
-    await this.connection.call("CancelJob", { jobId: this.brokerId, reason: reason.toWellFormed() });
+  /** Cancels the job. If it is running in any worker, its `signal` aborts. `force` skips its compensation. */
+  async cancel(reason = "", { force = false }: { force?: boolean } = {}): Promise<void> {
+    await this.connection.call("CancelJob", { jobId: this.brokerId, reason: reason.toWellFormed(), force });
   }
 
   /** Deletes the job and its descendants. Fails if any of them is running. */
@@ -352,7 +418,12 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   protected async requeue(request: Init<api.RetryJobRequest>): Promise<void> {
     if (request.ifState) await this.connection.require("job_controls");
     if (request.restart) await this.connection.require("durable_handlers");
-    await this.connection.callOnce("RetryJob", { ...request, jobId: this.brokerId });
+    const { laterSteps } = await this.connection.callOnce("RetryJob", { ...request, jobId: this.brokerId });
+    if (laterSteps.length) {
+      process.emitWarning(
+        `job ${this.id}: these steps ran after its failure, and are not undone: ${laterSteps.join(", ")}`,
+      );
+    }
     if (request.resetAttempts) this.attemptsMade = 0;
   }
 
@@ -366,12 +437,13 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     throw new AnvilError({ code: status.FAILED_PRECONDITION, reason: "LEASE_LOST", message });
   }
 
-  #durable(method: string): Replay {
-    // A branch that outlives a suspension still has its replay, which starts nothing more.
-    if (this.#replay) return this.#replay;
-    if (!this.#attempt?.onSuspend) throw new TypeError(`job.${method} is available only inside a worker's processor`);
-    this.#replay = new Replay(this.connection, this.#attempt);
-    return this.#replay;
+  #durable(method: string) {
+    // A branch that outlives a suspension still has its run, which starts nothing more.
+    if (this.#durableParts) return this.#durableParts;
+    if (!this.#attempt?.endRun) throw new TypeError(`job.${method} is available only inside a worker's processor`);
+    const run = new Run(this.connection, this.#attempt, (text) => this.reporter.log(text, "warning").catch(() => {}));
+    this.#durableParts = { run, steps: new Steps(run), waits: new Waits(run), calls: new Calls(run) };
+    return this.#durableParts;
   }
 
   #heldAttempt(): Attempt | undefined {

@@ -43,9 +43,9 @@ export class Reporter {
   }
 
   /** Resolves to the number of lines up to and including this one. */
-  async log(line: string): Promise<number> {
+  async log(line: string, level = "info"): Promise<number> {
     const batch = this.#batch();
-    batch.lines.push({ atMs: Date.now(), level: "info", line: truncate(String(line), MAX_LINE_LENGTH) });
+    batch.lines.push({ atMs: Date.now(), level, line: truncate(String(line), MAX_LINE_LENGTH) });
     if (batch.lines.length > MAX_STORED_LINES) batch.lines.shift();
     const position = ++batch.logged;
     const count = (await batch.stored.promise) - batch.logged + position;

@@ -214,13 +214,13 @@ function toPolicy(options: JobsOptions): Spec["policy"] {
   };
 }
 
-function customStrategy(backoff: JobsOptions["backoff"]): string | undefined {
+export function customStrategy(backoff: JobsOptions["backoff"]): string | undefined {
   const type = typeof backoff === "object" ? backoff?.type : undefined;
   return type === "fixed" || type === "exponential" ? undefined : type;
 }
 
 /** Overrides the broker's default jitter and five-minute cap, so that a backoff means the same as in BullMQ. */
-function toBackoff({ type, delay, jitter, maxDelay }: BackoffOptions) {
+export function toBackoff({ type, delay, jitter, maxDelay }: BackoffOptions) {
   return {
     kind: type === "exponential" ? BackoffKind.EXPONENTIAL : BackoffKind.FIXED,
     delayMs: toDelay(delay ?? 0),

@@ -8,6 +8,7 @@ const FEATURES = {
   custom_ids: "jobId",
   dead_letters: "a dead-letter setting",
   durable_handlers: "a durable handler",
+  durable_outcomes: "a message, a step's options, a sleep until a date, or compensation",
   graphs: "a graph",
   job_controls: "this call",
   parent_ids: "the parent option",

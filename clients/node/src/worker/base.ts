@@ -282,7 +282,7 @@ export abstract class WorkerBase<
       } catch (thrown) {
         failure = { thrown };
       }
-      attempt.onSuspend = undefined;
+      attempt.endRun = undefined;
       // An outcome ends the lease, so progress and log lines go first.
       if (attempt.reporter?.pending) await attempt.reporter.pending;
       if (this.#forced) break;

@@ -21,6 +21,7 @@ from types import FrameType
 from typing import Any, Final, cast
 
 from anvilmq import errors
+from anvilmq._jobs import branches, error_reports
 from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
 from anvilmq._producer.client import Client
 from anvilmq._transport.iothread import Reply
@@ -66,6 +67,7 @@ class _Parent(logging.Handler):
         self._connection = connection
         self._sending = threading.RLock()
         self.flusher = Flusher(())
+        self.features = frozenset[str]()
         # Writes from a process that a handler has forked would corrupt the stream.
         os.register_at_fork(after_in_child=connection.close)
 
@@ -91,7 +93,7 @@ class _Parent(logging.Handler):
     def append_log(self, attempt: Attempt, level: str, line: str) -> None:
         self.send(messages.JobLog(attempt.token, level, line))
 
-    def save_step(self, attempt: Attempt, step: wire.StepResult) -> Reply[None]:
+    def save_step(self, attempt: Attempt, step: wire.StepResult) -> Reply[int]:
         return attempt.definition.app.client.run(_save_step, step)
 
     def settle(self, attempt: Attempt, ending: AttemptResult) -> None:
@@ -100,7 +102,7 @@ class _Parent(logging.Handler):
             sys.stdout.flush()
         self.flusher.flush()
         if ending.settlement is None or attempt.cause not in (None, Cause.SHUTDOWN):
-            self.send(messages.Stopped(settlements.describe(ending.error).stack if ending.error else ""))
+            self.send(messages.Stopped(error_reports.describe(ending.error).stack if ending.error else ""))
         else:
             encoded = ending.settlement.SerializeToString()
             self.send(messages.Finished(encoded, ending.is_final, recycling.resident_bytes()))
@@ -126,6 +128,7 @@ class _Child:
             raise RuntimeError(
                 f"middleware {names} must be added when {setup.app.module} is imported or in a startup hook"
             )
+        branches.track_tasks(self._loop)
         parent.flusher = Flusher(app.middleware)
         self._to_interrupt: Attempt | None = None
         if signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
@@ -188,6 +191,7 @@ class _Child:
 
     def _create_attempt(self, run: messages.Run) -> Attempt:
         delivery = wire.Delivery.FromString(run.delivery)
+        self._parent.features = run.features
         definition: Any = None  # The main thread looks it up, because that may import user code.
         return Attempt(
             delivery, definition, self._slots, self._parent, delivery.job_id, delivery.lease_token, 0.0, run.deadline_ms
@@ -216,11 +220,12 @@ class _Child:
         raise LookupError(f"importing {module} did not register job {delivery.name}. Define it at module level.")
 
 
-async def _save_step(client: Client, step: wire.StepResult) -> None:
+async def _save_step(client: Client, step: wire.StepResult) -> int:
     """Save a step over the child's own connection. The worker kills the child if its lease expires during an outage."""
     response = await client.send(wire.SaveStepsResponse, wire.SaveStepsRequest(steps=[step]), _SAVE_TIMEOUT_S)
     if response.errors:
         raise errors.from_item_error(response.errors[0])
+    return sum(response.backoffs_ms)
 
 
 def _picklable(value: object) -> object:

@@ -95,7 +95,8 @@ class ProcessPool:
         if attempt.cause:  # The attempt was interrupted while the child was starting.
             return settlements.interrupted(attempt), 0
         module = attempt.definition.fn.__module__
-        child.send(messages.Run(attempt.delivery.SerializeToString(), attempt.deadline_ms, module))
+        features = frozenset(attempt.reports.features)
+        child.send(messages.Run(attempt.delivery.SerializeToString(), attempt.deadline_ms, module, features))
         notified = False
         while (cause := attempt.cause) in (None, Cause.SHUTDOWN):
             if cause is not None and not notified:

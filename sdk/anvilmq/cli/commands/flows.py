@@ -9,7 +9,16 @@ from typing import TYPE_CHECKING, Annotated, Any, Unpack
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.input import values
-from anvilmq.cli.input.options import CancelReason, DryRun, File, ResetAttempts, Wait, argument, option
+from anvilmq.cli.input.options import (
+    CancelReason,
+    DryRun,
+    File,
+    ResetAttempts,
+    SkipCompensation,
+    Wait,
+    argument,
+    option,
+)
 from anvilmq.cli.operations import paging
 from anvilmq.cli.operations.paging import PageFlags
 from anvilmq.cli.output.messages import describe_error
@@ -238,12 +247,13 @@ async def cancel(
     flow_id: RootId,
     *,
     reason: CancelReason = None,
+    force: SkipCompensation = False,
 ) -> None:
     """Cancel a flow's unfinished jobs. Workers are asked to stop the active ones."""
     from anvilmq_proto.v1.flow_service_pb2 import CancelFlowRequest
 
     async with cli.admin() as admin:
-        response = await admin.cancel_flow(CancelFlowRequest(flow_id=flow_id, reason=reason or ""))
+        response = await admin.cancel_flow(CancelFlowRequest(flow_id=flow_id, reason=reason or "", force=force))
     stopping = f", {response.signalled_count} asked to stop" if response.signalled_count else ""
     _print_outcome(cli, response, f"{response.cancelled_count} cancelled{stopping}", flow_id)
 

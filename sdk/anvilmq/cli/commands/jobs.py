@@ -8,7 +8,7 @@ from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.input import job_filters
 from anvilmq.cli.input.job_filters import FilterFlags
-from anvilmq.cli.input.options import CancelReason, DryRun, Log, ResetAttempts, argument, option
+from anvilmq.cli.input.options import CancelReason, DryRun, Log, ResetAttempts, SkipCompensation, argument, option
 from anvilmq.cli.operations import paging
 from anvilmq.cli.operations.paging import PageFlags
 from anvilmq.cli.output.printer import Format
@@ -155,6 +155,7 @@ async def cancel(
     job_ids: Annotated[list[str] | None, argument("ID", "IDs of the jobs to cancel.")] = None,
     *,
     reason: CancelReason = None,
+    force: SkipCompensation = False,
     yes: Yes = False,
     dry_run: DryRun = False,
     **flags: Unpack[FilterFlags],
@@ -162,7 +163,8 @@ async def cancel(
     """Cancel unfinished jobs by ID or by filter.
 
     Waiting jobs are cancelled immediately. An active job is cancelled when its worker stops it or its lease expires.
-    With filters, the command shows the number of matches and asks for confirmation.
+    A durable handler that compensates runs again first. With filters, the command shows the number of matches and
+    asks for confirmation.
 
     \b
     anvilmq job cancel --queue mail --name newsletter --yes
@@ -171,7 +173,9 @@ async def cancel(
 
     _require_ids_or_filters(job_ids, flags, "cancel")
     job_filters.require_not_terminal(flags)
-    return await _run_action(cli, job_actions.cancel(reason or ""), job_ids, flags, ask=not yes, dry_run=dry_run)
+    return await _run_action(
+        cli, job_actions.cancel(reason or "", force=force), job_ids, flags, ask=not yes, dry_run=dry_run
+    )
 
 
 async def retry(
@@ -204,7 +208,7 @@ async def retry(
     job_filters.require_terminal(flags)
     if restart and not job_ids:
         raise exits.UsageError("--restart", "cannot be combined with filters, because it repeats finished steps")
-    action = job_actions.retry(reset_attempts=reset_attempts, restart=restart)
+    action = job_actions.retry(reset_attempts=reset_attempts, restart=restart, warn=cli.terminal.error)
     return await _run_action(cli, action, job_ids, flags, ask=not yes, dry_run=dry_run)
 
 
@@ -240,14 +244,17 @@ async def promote(
     cli: Cli,
     job_ids: Annotated[list[str] | None, argument("ID", "IDs of the jobs to promote.")] = None,
     *,
+    include_sleeping: Annotated[
+        bool, option("--include-sleeping", "With filters, also end the sleeps of durable handlers.")
+    ] = False,
     yes: Yes = False,
     dry_run: DryRun = False,
     **flags: Unpack[FilterFlags],
 ) -> int:
     """Make delayed jobs due now, by ID or by filter.
 
-    This also ends a retry backoff or a sleep. With filters, the command asks for confirmation. The exit code is 4
-    if a job that you name by ID is not delayed.
+    This also ends a retry backoff. If you name a suspended job, its sleeps end and its handler runs again. With
+    filters, the command asks for confirmation. The exit code is 4 if a job that you name by ID is not delayed.
 
     \b
     anvilmq job promote --queue mail --name newsletter
@@ -256,7 +263,8 @@ async def promote(
 
     _require_ids_or_filters(job_ids, flags, "promote")
     job_filters.require_delayed(flags)
-    return await _run_action(cli, job_actions.promote(), job_ids, flags, ask=not yes, dry_run=dry_run)
+    action = job_actions.promote(include_sleeping=include_sleeping or bool(job_ids))
+    return await _run_action(cli, action, job_ids, flags, ask=not yes, dry_run=dry_run)
 
 
 async def remove(

@@ -19,6 +19,7 @@ from anvilmq.cli.operations.bulk_actions import REMOVAL_OUTCOMES, SKIPPED, Repor
 from anvilmq.cli.operations.paging import pages
 from anvilmq.cli.output.messages import describe_error
 from anvilmq.cli.output.printer import Format
+from anvilmq.tooling import job_reasons
 from anvilmq.tooling.action_pages import FilterRequest
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.job_service_pb2 import (
@@ -26,6 +27,7 @@ from anvilmq_proto.v1.job_service_pb2 import (
     CancelJobsRequest,
     DeleteJobRequest,
     DeleteJobsRequest,
+    GetJobRequest,
     JobFilter,
     ListJobsRequest,
     PromoteJobRequest,
@@ -63,11 +65,11 @@ class Action(NamedTuple):
     children_first: bool = False
 
 
-def cancel(reason: str) -> Action:
+def cancel(reason: str, *, force: bool = False) -> Action:
     """Return the action that cancels jobs."""
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
-        response = await admin.cancel_job(CancelJobRequest(job_id=job_id, reason=reason))
+        response = await admin.cancel_job(CancelJobRequest(job_id=job_id, reason=reason, force=force))
         if response.signalled:
             return "signalled", 1
         # Older brokers do not set `ended_before`, so also check the state.
@@ -85,14 +87,16 @@ def cancel(reason: str) -> Action:
         types.JOB_STATE_ACTIVE,
         types.JOB_STATE_WAITING_CHILDREN,
     )
-    return Action("cancel", outcomes, live, act, partial(CancelJobsRequest, reason=reason))
+    return Action("cancel", outcomes, live, act, partial(CancelJobsRequest, reason=reason, force=force))
 
 
-def retry(*, reset_attempts: bool, restart: bool = False) -> Action:
+def retry(*, reset_attempts: bool, restart: bool = False, warn: Callable[[str], None]) -> Action:
     """Return the action that retries jobs. Children go first so that their parents wait for them again."""
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
-        await admin.retry_job(RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart))
+        response = await admin.retry_job(RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart))
+        if response.later_steps:
+            warn(f"warning: job {job_id}: {job_reasons.later_steps(response.later_steps)}")
         return "retried", 1
 
     outcomes = {"retried": "retried", SKIPPED: "skipped"}
@@ -112,15 +116,26 @@ def redrive(failed_in: str) -> Action:
     return Action("redrive", outcomes, states, act, partial(RedriveJobsRequest, failed_in=failed_in))
 
 
-def promote() -> Action:
+def promote(*, include_sleeping: bool) -> Action:
     """Return the action that makes delayed jobs due now."""
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+        if not include_sleeping:
+            wait = (await admin.get_job(GetJobRequest(job_id=job_id))).job.wait
+            kinds = {checkpoint.kind for checkpoint in wait.checkpoints}
+            if kinds - {types.CHECKPOINT_KIND_STEP_FAILURE}:
+                raise errors.JobStateConflict("its handler is waiting; add --include-sleeping to end a sleep")
         await admin.promote_job(PromoteJobRequest(job_id=job_id))
         return "promoted", 1
 
     outcomes = {"promoted": "promoted", SKIPPED: "skipped"}
-    return Action("promote", outcomes, (types.JOB_STATE_DELAYED,), act, PromoteJobsRequest)
+    return Action(
+        "promote",
+        outcomes,
+        (types.JOB_STATE_DELAYED,),
+        act,
+        partial(PromoteJobsRequest, include_sleeping=include_sleeping),
+    )
 
 
 def remove(*, force: bool) -> Action:

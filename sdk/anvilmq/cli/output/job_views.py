@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
-from anvilmq.tooling import job_reasons, proto_values, time_text
+from anvilmq.tooling import job_reasons, proto_values, time_text, timeline
 from anvilmq.tooling.pod_progress import pod_name
 from anvilmq_proto.v1 import types_pb2 as types
 
@@ -110,9 +110,9 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
         ("Policy", policy_text(job.policy)),
         ("Data", payload_text(job.data, job.content_type)),
         ("Pod", pod) if (pod := pod_name(job.progress_json)) else ("Progress", job.progress_json),
-        ("Steps", "\n".join(_checkpoint_text(checkpoint, now_ms) for checkpoint in job.checkpoints)),
+        ("Steps", _timeline_text(timeline.of_job(job, now_ms), now_ms)),
         ("Result", payload_text(job.result, job.result_content_type)),
-        *((f"Attempt {attempt.number}", attempt_text(attempt, now_ms)) for attempt in job.attempts),
+        *((f"Attempt {attempt.number}", attempt_text(attempt, now_ms)) for attempt in timeline.attempts(job)),
     ]
 
 
@@ -158,15 +158,31 @@ def attempt_text(attempt: types.Attempt, now_ms: int) -> str:
     return "\n".join(lines)
 
 
-def _checkpoint_text(checkpoint: types.Checkpoint, now_ms: int) -> str:
-    kind = proto_values.enum_label(types.CheckpointKind, checkpoint.kind).replace("signal_wait", "wait for signal")
-    if checkpoint.kind in (types.CHECKPOINT_KIND_STEP, types.CHECKPOINT_KIND_SIGNAL):
-        value = payload_text(checkpoint.value, checkpoint.content_type)
-        return f"{kind} {checkpoint.name}: {value[:_VALUE_CHARS]}{'...' if len(value) > _VALUE_CHARS else ''}"
-    text = f"{kind} {checkpoint.signal or checkpoint.name}: {proto_values.enum_label(types.CheckpointStatus, checkpoint.status)}"
-    if checkpoint.due_at_ms and checkpoint.status == types.CHECKPOINT_STATUS_PENDING:
-        return f"{text} until {time_text.relative(checkpoint.due_at_ms, now_ms)}"
-    return f"{text} (job {checkpoint.child_job_id})" if checkpoint.child_job_id else text
+def _timeline_text(entries: list[timeline.Entry], now_ms: int) -> str:
+    """Format a timeline as aligned columns: the time since its start, what happened, its status and its duration."""
+    rows = [
+        (
+            f"+{time_text.short(entry.started_at_ms - entries[0].started_at_ms)}",
+            f"{entry.kind} {entry.name}{f' ({entry.note})' if entry.note else ''}",
+            entry.status,
+            "" if entry.duration_ms is None else time_text.short(entry.duration_ms),
+            _timeline_detail(entry, now_ms),
+        )
+        for entry in entries
+    ]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+
+
+def _timeline_detail(entry: timeline.Entry, now_ms: int) -> str:
+    text = proto_values.error_text(entry.error) if entry.error else payload_text(entry.value, entry.source.content_type)
+    text = " ".join(text[: _VALUE_CHARS + 1].split())
+    parts = (
+        f"job {entry.source.child_job_id}" if entry.source.child_job_id else "",
+        f"until {time_text.relative(entry.due_at_ms, now_ms)}" if entry.due_at_ms else "",
+        f"{text[:_VALUE_CHARS]}..." if len(text) > _VALUE_CHARS else text,
+    )
+    return ", ".join(filter(None, parts))
 
 
 def _flow(job: types.Job) -> str:

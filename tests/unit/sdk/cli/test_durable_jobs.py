@@ -17,8 +17,59 @@ def job_id(broker):
 def test_why_and_get_show_the_wait_and_the_saved_steps(shell, job_id):
     assert shell.run(f"job why {job_id}").out.startswith("delayed: waiting for the signal 'picked-up' until ")
     details = shell.run(f"job get {job_id}").out
-    assert 'step charge: "ch-1"' in details
-    assert "wait for signal picked-up: pending until " in details
+    assert '+0ms  step charge     done     0ms  "ch-1"' in details
+    assert "+0ms  wait picked-up  waiting  0ms  until " in details
+    assert "Attempt 1:" not in details
+
+
+def test_why_names_a_misspelled_signal(shell, job_id):
+    shell.run(f"job signal {job_id} pickedup")
+    assert "; received but not used: 'pickedup'" in shell.run(f"job why {job_id}").out
+
+
+def test_send_adds_a_message_for_each_id(shell, broker, job_id):
+    for flags in ("", "", "--message-id a", "--message-id a"):
+        assert shell.run(f"job send {job_id} approval -d 7 {flags}").code == 0
+    assert shell.run(f"job send {job_id} approval -d 8 --message-id a").code == 4
+    assert shell.run(f"job get {job_id}").out.count("message approval  unread") == 3
+
+
+def test_get_lists_each_try_and_retry_names_the_steps_that_ran_after_the_failure(shell, broker):
+    job_id, lease = broker.add(), broker.claim()
+    failure = {"kind": "CHECKPOINT_KIND_STEP_FAILURE", "name": "charge", "error": {"type": "Declined", "message": "no"}}
+    steps = [
+        failure | {"status": "CHECKPOINT_STATUS_PENDING", "tries": 1, "duration_ms": 30},
+        failure | {"status": "CHECKPOINT_STATUS_FAILED", "tries": 2, "duration_ms": 20, "turn": 1},
+        {"name": "release", "turn": 2, "after_turn": 1},
+    ]
+    broker.call("SaveSteps", steps=[lease | step for step in steps])
+    broker.settle(lease, "FAIL", non_retryable=True, discarded_failures=["charge"])
+    details = shell.run(f"job get {job_id}").out
+    assert "step charge (try 1)  retried  30ms  Declined: no" in details
+    assert "step charge (try 2)  failed   20ms  Declined: no" in details
+    assert "are not undone or repeated: release." in shell.run(f"job retry {job_id}").err
+
+
+@pytest.mark.parametrize("output", ["", "-o name"])
+def test_promoting_by_filter_ends_sleeps_only_on_request(shell, broker, output):
+    job_id = broker.add()
+    broker.settle(
+        broker.claim(), "SUSPEND", waits=[{"kind": "CHECKPOINT_KIND_SLEEP", "name": "trial", "duration_ms": 9_000}]
+    )
+    shell.run(f"job promote --queue mail --yes {output}")
+    assert shell.run(f"job why {job_id}").out.startswith("delayed")
+    shell.run(f"job promote --queue mail --yes --include-sleeping {output}")
+    assert broker.claim()["job_id"] == job_id
+
+
+def test_cancel_lets_a_handler_compensate_unless_it_is_forced(shell, broker):
+    job_id, lease = broker.add(), broker.claim()
+    broker.call("SaveSteps", steps=[lease | {"kind": "CHECKPOINT_KIND_COMPENSATION", "name": "compensation"}])
+    broker.settle(lease, "SUSPEND", waits=[{"kind": "CHECKPOINT_KIND_SIGNAL_WAIT", "name": "go"}])
+    shell.run(f"job cancel {job_id}")
+    assert "it was cancelled and is compensating" in shell.run(f"job why {job_id}").out
+    shell.run(f"job cancel {job_id} --force")
+    assert shell.run(f"job why {job_id}").out.startswith("cancelled")
 
 
 @pytest.mark.parametrize("target", ["{job_id}", "order-1 --queue mail --name send"])

@@ -35,22 +35,23 @@ RETURNING id;
 -- params: epoch int, seq int
 UPDATE engine SET epoch = CASE WHEN epoch = :epoch AND seq = :seq THEN epoch END, seq = seq + 1 WHERE id = 1;
 
--- name: saved_steps
--- Select the steps that have already been saved. OFFSET keeps the planner from searching by kind alone.
--- rows: job_id int, name text
-SELECT c.job_id, c.name
+-- name: find_checkpoints
+-- Get checkpoints by kind and name. OFFSET keeps the planner from searching by kind alone.
+-- rows: job_id int, kind small, name text
+SELECT
+    c.job_id, c.at_ms, c.position, c.kind, c.name, c.status, c.due_at, c.value, c.content_type, c.signal, c.details,
+    k.id, k.created_ms, k.finished_at
 FROM rows CROSS JOIN LATERAL (
-    SELECT s.job_id, s.name FROM checkpoints AS s WHERE s.job_id = :job_id AND s.kind = KIND_STEP AND s.name = :name OFFSET 0
-) AS c;
+    SELECT s.* FROM checkpoints AS s WHERE s.job_id = :job_id AND s.kind = :kind AND s.name = :name OFFSET 0
+) AS c LEFT JOIN jobs AS k ON k.id = c.child_id;
 
 -- name: get_checkpoints
 -- Get the checkpoints of several jobs, from the given kind upward. OFFSET keeps the planner from searching by kind alone.
 -- params: first_kind small
 -- each: job_id int
 SELECT
-    c.job_id, c.at_ms, c.position, c.kind, c.name, CASE WHEN k.state + 0 < COMPLETED THEN WAIT_PENDING ELSE c.status END,
-    c.due_at, c.value, c.content_type, c.signal, k.id, k.created_ms
+    c.job_id, c.at_ms, c.position, c.kind, c.name, c.status, c.due_at, c.value, c.content_type, c.signal, c.details,
+    k.id, k.created_ms, k.finished_at
 FROM rows CROSS JOIN LATERAL (
-    SELECT s.job_id, s.at_ms, s.position, s.kind, s.name, s.status, s.due_at, s.value, s.content_type, s.signal, s.child_id
-    FROM checkpoints AS s WHERE s.job_id = :job_id AND s.kind >= :first_kind OFFSET 0
+    SELECT s.* FROM checkpoints AS s WHERE s.job_id = :job_id AND s.kind >= :first_kind OFFSET 0
 ) AS c LEFT JOIN jobs AS k ON k.id = c.child_id;

@@ -11,7 +11,7 @@ from anvilmq_broker.domain.jobs.job import Change, Job
 from anvilmq_broker.domain.messages.attempts import Settlement
 from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
 from anvilmq_broker.domain.queues import dead_letters, deduplication, retention
-from anvilmq_broker.domain.state import ChildFailure, State
+from anvilmq_broker.domain.state import AttemptOutcome, ChildFailure, State
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.handlers.common import pins, receipts, retention_counts
@@ -43,7 +43,12 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
     receipts.end_receipts(tx, finished)
     scheduler_results.record(tx.db, finished)
     note_finished_steps(tx, finished)
-    ends = [(change.job, change.attempt_end) for change in changes if change.attempt_end is not None]
+    # A suspension is not stored as an attempt, because many of them would displace the job's errors.
+    ends = [
+        (change.job, change.attempt_end)
+        for change in changes
+        if change.attempt_end is not None and change.attempt_outcome != AttemptOutcome.SUSPENDED
+    ]
     if ends:
         tx.db.run_rows("insert_attempts", [job_rows.attempt_row(after.number, end) for after, end in ends])
         if long_histories := [after.number for after, _ in ends if after.starts > retention.ATTEMPTS_KEPT]:

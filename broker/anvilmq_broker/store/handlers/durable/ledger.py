@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import checkpoints
-from anvilmq_broker.domain.messages.checkpoints import Checkpoint
+from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind
 from anvilmq_broker.store import schema
-from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.rows import checkpoint_rows
 from anvilmq_broker.store.transaction import Transaction
 
@@ -21,21 +21,23 @@ class Account(msgspec.Struct):
     created_ms: int
     queue_id: int
     token: str | None
-    is_durable: bool
+    last_token: str | None
+    flags: int
     usage: checkpoints.Usage
+    next_position: int
 
 
 class Ledger:
-    """Collects new checkpoints for the given jobs, and saves them with a fixed number of statements."""
+    """Collects new and changed checkpoints of the given jobs, and saves them with a fixed number of statements."""
 
     def __init__(self, tx: Transaction, numbers: Iterable[int]) -> None:
         self._tx = tx
-        self._rows: list[Row] = []
-        self._newly_durable: list[int] = []
+        self.changed: dict[checkpoint_rows.Key, Checkpoint] = {}
+        self._flagged: dict[int, list[int]] = {}
         rows = tx.db.run_each("checkpoint_usage", sorted(set(numbers)))
         self.accounts = {
-            number: Account(created_ms, queue_id, token, bool(flags & schema.DURABLE), checkpoints.Usage(*usage))
-            for number, created_ms, queue_id, token, flags, *usage in rows
+            number: Account(created_ms, queue_id, token, last_token, flags, checkpoints.Usage(entries, size), position)
+            for number, created_ms, queue_id, token, last_token, flags, entries, size, position in rows
         }
 
     def check(self, number: int, added: Sequence[Checkpoint]) -> Rejection | None:
@@ -45,17 +47,41 @@ class Ledger:
     def add(self, number: int, added: Sequence[Checkpoint]) -> None:
         """Add checkpoints that have passed `check`."""
         account = self.accounts[number]
-        for position, checkpoint in enumerate(added, account.usage.entries):
-            self._rows.append(checkpoint_rows.to_row(number, position, checkpoint))
-            self._tx.staged.bytes += len(checkpoint.value)
+        for position, checkpoint in enumerate(added, account.next_position):
+            self.put(number, replace(checkpoint, position=position, at_ms=checkpoint.at_ms or self._tx.now_ms))
+            if checkpoint.kind is Kind.COMPENSATION:
+                self._set_flag(number, schema.COMPENSATES)
         account.usage = account.usage.plus(added)
-        if not account.is_durable:
-            account.is_durable = True
-            self._newly_durable.append(number)
+        account.next_position += len(added)
+        self._set_flag(number, schema.DURABLE)
+
+    def save(self, number: int, before: Checkpoint | None, after: Checkpoint) -> Rejection | None:
+        """Add or change a checkpoint, unless the job has no room for it."""
+        if before is None:
+            if (rejection := self.check(number, [after])) is None:
+                self.add(number, [after])
+            return rejection
+        account = self.accounts[number]
+        usage = account.usage._replace(
+            size=account.usage.size + checkpoints.size_of(after) - checkpoints.size_of(before)
+        )
+        if (rejection := checkpoints.check_checkpoints(usage)) is None:
+            account.usage = usage
+            self.put(number, after)
+        return rejection
+
+    def put(self, number: int, checkpoint: Checkpoint) -> None:
+        """Store a checkpoint without counting it, because it has the same size as before or is a message."""
+        self.changed[number, checkpoint.kind, checkpoint.name] = checkpoint
+        self._tx.staged.bytes += len(checkpoint.value)
 
     def write(self) -> None:
         """Save everything. Call this after saving any job that was loaded earlier, because it sets their flags."""
-        if self._rows:
-            self._tx.db.run_rows("insert_checkpoints", self._rows, self._tx.now_ms)
-        if self._newly_durable:
-            self._tx.db.run_each("mark_durable", self._newly_durable)
+        checkpoint_rows.put(self._tx.db, ((number, changed) for (number, _, _), changed in self.changed.items()))
+        for flag, numbers in self._flagged.items():
+            self._tx.db.run_each("set_durable_flags", numbers, flag)
+
+    def _set_flag(self, number: int, flag: int) -> None:
+        if not (account := self.accounts[number]).flags & flag:
+            account.flags |= flag
+            self._flagged.setdefault(flag, []).append(number)

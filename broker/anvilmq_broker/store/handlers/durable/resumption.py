@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.jobs import checkpoints
 from anvilmq_broker.domain.messages.attempts import Delivery
-from anvilmq_broker.domain.messages.checkpoints import Checkpoint
+from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind, Status
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.rows import checkpoint_rows
 from anvilmq_broker.store.rows.job_rows import DeliveryRow
@@ -32,12 +32,18 @@ def load(tx: Transaction, rows: Sequence[DeliveryRow]) -> dict[int, list[Checkpo
     if not numbers:
         return {}
     by_job, ended = checkpoint_rows.load(tx.db, numbers), []
+    compensating = {row.number for row in rows if row.flags & schema.COMPENSATING}
     for number, stored in by_job.items():
         for index, checkpoint in enumerate(stored):
-            if (current := checkpoints.as_of(checkpoint, tx.now_ms)) is not checkpoint:
+            current = checkpoints.as_of(checkpoint, tx.now_ms)
+            if checkpoint.kind is Kind.COMPENSATION and number in compensating and not checkpoint.due_at_ms:
+                # The time limit starts now, so that an outage of the workers cannot use it up.
+                due_at_ms = tx.now_ms + checkpoint.details.duration_ms
+                current = replace(checkpoint, status=Status.PENDING, at_ms=tx.now_ms, due_at_ms=due_at_ms)
+            if current is not checkpoint:
                 stored[index] = current
                 ended.append((number, current))
-    checkpoint_rows.end_waits(tx.db, ended)
+    checkpoint_rows.put(tx.db, ended)
     return dict(by_job)
 
 

@@ -1,4 +1,4 @@
-"""Stores signals and wakes the jobs that wait for them (rule 10.4)."""
+"""Stores signals and messages, and wakes the jobs that wait for them (rules 10.4 and 10.9)."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from anvilmq_broker.domain.jobs import checkpoints, view
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind, SendSignal, SentSignal, Status
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import schema
 from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.protocol import Administered, Applied
 from anvilmq_broker.store.rows import checkpoint_rows
@@ -18,30 +19,58 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def send_to(tx: Transaction, job: Job, command: SendSignal) -> Applied:
-    """Store the first value of a signal. Repeating it changes nothing, even after the job has finished."""
+    """Store a message, or the first value of a signal. Repeating it changes nothing, even after the job has finished."""
     stored = checkpoint_rows.load(tx.db, [job.number], steps=False)[job.number]
-    signals = [checkpoint for checkpoint in stored if checkpoint.kind is Kind.SIGNAL]
-    waits = [checkpoints.as_of(wait, tx.now_ms) for wait in stored if wait.signal == command.name]
-    state = view.reported_state(job, tx.now_ms)
-    if earlier := next((signal for signal in signals if signal.name == command.name), None):
-        if (earlier.value, earlier.content_type) != (command.value, command.content_type):
-            return Applied(rejections.signal_exists(job, command.name), [])
-        return Applied(SentSignal(state, existing=True, late=_all_timed_out(waits)), [])
+    inbox = [checkpoint for checkpoint in stored if checkpoint.kind in checkpoints.INBOX]
+    sent = _to_checkpoint(command, tx.now_ms, len(inbox))
+    # A wait for a message is over once it has consumed one, so it has no bearing on later messages.
+    accepting = (wait for wait in stored if checkpoints.accepts(wait, sent))
+    waits = [checkpoints.as_of(wait, tx.now_ms) for wait in accepting]
+    state, late = view.reported_state(job, tx.now_ms), not command.message_id and _all_timed_out(waits)
+    if earlier := next((other for other in inbox if (other.kind, other.name) == (sent.kind, sent.name)), None):
+        if (earlier.value, earlier.content_type, earlier.signal) == (sent.value, sent.content_type, sent.signal):
+            return Applied(SentSignal(state, existing=True, late=late), [])
+        conflict = rejections.message_exists if command.message_id else rejections.signal_exists
+        return Applied(conflict(job, sent.name), [])
     if job.terminal:
         return Applied(rejections.job_state(job, "unfinished jobs"), [])
-    signal = Checkpoint(Kind.SIGNAL, command.name, value=command.value, content_type=command.content_type)
-    if (rejection := checkpoints.check_signals(checkpoints.Usage().plus([*signals, signal]))) is not None:
+    if (rejection := checkpoints.check_signals(checkpoints.Usage().plus([*inbox, sent]))) is not None:
         return Applied(rejection, [])
+    is_awaited = any(map(checkpoints.is_awaited, waits))
+    effects = suspensions.wake(tx, [job]) if is_awaited else []
     # A timeout is stored together with a late signal, so that a clock that is set back cannot reverse the outcome.
-    ended = [replace(wait, status=Status.DONE) if wait.status is Status.PENDING else wait for wait in waits]
-    checkpoint_rows.end_waits(tx.db, [(job.number, wait) for wait in ended])
-    effects = suspensions.wake(tx, [job]) if any(wait.status is Status.PENDING for wait in waits) else []
-    tx.db.run_rows("insert_checkpoints", [checkpoint_rows.to_row(job.number, len(signals), signal)], tx.now_ms)
+    ended = [
+        checkpoints.end(wait, Status.DONE, tx.now_ms) if wait.status is Status.PENDING else wait
+        for wait in waits
+        if wait.kind is Kind.SIGNAL_WAIT
+    ]
+    checkpoint_rows.put(tx.db, [(job.number, checkpoint) for checkpoint in (*ended, sent)])
     if not job.durable:
-        tx.db.run_each("mark_durable", [job.number])
-    if state is State.DELAYED and any(wait.status is Status.PENDING for wait in waits):
+        tx.db.run_each("set_durable_flags", [job.number], schema.DURABLE)
+    if state is State.DELAYED and is_awaited:
         state = State.WAITING
-    return Applied(SentSignal(state, late=_all_timed_out(waits)), [*effects, Administered(job.queue, "signal", 1)])
+    action = "message" if command.message_id else "signal"
+    return Applied(SentSignal(state, late=late), [*effects, Administered(job.queue, action, 1)])
+
+
+def find_receivers(tx: Transaction, jobs: Sequence[Job], command: SendSignal) -> list[Job]:
+    """Return those of the jobs that have waited for this signal or message, or have already received it."""
+    sent = _to_checkpoint(command, tx.now_ms, 0)
+    stored = checkpoint_rows.load(tx.db, [job.number for job in jobs if job.durable], steps=False)
+    holders = [job for job in jobs if any((sent.kind, sent.name) == (old.kind, old.name) for old in stored[job.number])]
+    waiting = [
+        job for job in jobs if not job.terminal and any(checkpoints.accepts(w, sent) for w in stored[job.number])
+    ]
+    if command.message_id:
+        return (holders or waiting)[:1]
+    return [*holders, *(job for job in waiting if job not in holders)]
+
+
+def _to_checkpoint(command: SendSignal, now_ms: int, position: int) -> Checkpoint:
+    signal = Checkpoint(Kind.SIGNAL, command.name, Status.DONE, now_ms, 0, command.value, command.content_type)
+    if command.message_id:
+        signal = replace(signal, kind=Kind.MESSAGE, name=command.message_id, status=Status.PENDING, signal=command.name)
+    return replace(signal, position=position)
 
 
 def _all_timed_out(waits: Sequence[Checkpoint]) -> bool:

@@ -1,4 +1,4 @@
-"""Saves the results of steps (rule 10.1)."""
+"""Saves the results and failures of steps, and how the handler saw its waits end (rules 10.1 and 10.7 to 10.10)."""
 
 from __future__ import annotations
 
@@ -6,39 +6,117 @@ from collections import Counter
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain import backoff, rejections
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind, NewStep, SavedSteps, SaveSteps
+from anvilmq_broker.domain.jobs import checkpoints
+from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Details, Kind, NewStep, SavedSteps, SaveSteps, Status
+from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.handlers.durable.ledger import Ledger
-from anvilmq_broker.store.protocol import Applied, StepsSaved
+from anvilmq_broker.store.protocol import Applied, Effect, StepsSaved
+from anvilmq_broker.store.rows import checkpoint_rows
 from anvilmq_broker.store.transaction import Transaction
 
 
 def save(tx: Transaction, group: list[SaveSteps]) -> list[Applied]:
-    """Save each result whose lease is valid, unless its step already has one."""
-    names = [(item.lease.number, item.name) for command in group for item in command.items]
-    ledger = Ledger(tx, (number for number, _ in names))
-    saved = {(number, name) for number, name in tx.db.run_rows("saved_steps", names)}
-    by_queue = Counter[int]()
-
-    def save_one(item: NewStep) -> Rejection | None:
-        number = item.lease.number
-        account = ledger.accounts.get(number)
-        if account is None or (account.created_ms, account.token) != (item.lease.created_ms, item.lease.token):
-            return rejections.lease_lost(item.lease, None)
-        if (number, item.name) in saved:
-            return None
-        added = [Checkpoint(Kind.STEP, item.name, value=item.value, content_type=item.content_type)]
-        if (rejection := ledger.check(number, added)) is None:
-            ledger.add(number, added)
-            saved.add((number, item.name))
-            by_queue[account.queue_id] += 1
-        return rejection
-
+    """Save each outcome whose lease is valid, unless an earlier one is final."""
+    outcomes = _Outcomes(tx, [item for command in group for item in command.items])
     applied = []
     for command in group:
-        rejected = [replace(error, index=index) for index, error in enumerate(map(save_one, command.items)) if error]
-        applied.append(Applied(SavedSteps(rejected), []))
-    ledger.write()
-    applied[-1].effects.extend(StepsSaved(tx.queue_name(queue_id), count) for queue_id, count in by_queue.items())
+        rejected, backoffs_ms = [], {}
+        for index, item in enumerate(command.items):
+            if (rejection := outcomes.save(item)) is not None:
+                rejected.append(replace(rejection, index=index))
+            elif item.kind is Kind.STEP_FAILURE and item.status is Status.PENDING:
+                backoffs_ms[index] = outcomes.backoff_ms(item)
+        applied.append(Applied(SavedSteps(rejected, backoffs_ms), []))
+    applied[-1].effects.extend(outcomes.write())
     return applied
+
+
+class _Outcomes:
+    """Applies the items of a batch in order."""
+
+    def __init__(self, tx: Transaction, items: list[NewStep]) -> None:
+        self._tx = tx
+        self._ledger = Ledger(tx, (item.lease.number for item in items))
+        keys = {(item.lease.number, item.kind, item.name) for item in items}
+        keys.update((item.lease.number, Kind.MESSAGE, item.message_id) for item in items if item.message_id)
+        self._stored = checkpoint_rows.find(tx.db, sorted(keys))
+        failing = sorted({item.lease.number for item in items if item.kind is Kind.STEP_FAILURE})
+        self._policies = {job.number: job.policy.backoff for job in tx.load_many(failing)} if failing else {}
+        self._counts = Counter[tuple[int, bool]]()
+        self._woken: set[int] = set()
+
+    def save(self, item: NewStep) -> Rejection | None:
+        number, token = item.lease.number, item.lease.token
+        account = self._ledger.accounts.get(number)
+        if (
+            account is None
+            or account.created_ms != item.lease.created_ms
+            or (token != account.token and (item.kind, token) != (Kind.LATE_BRANCH, account.last_token))
+        ):
+            return rejections.lease_lost(item.lease, None)
+        stored = self._find(number, item.kind, item.name)
+        if item.kind in checkpoints.INBOX:
+            if stored is not None and stored.position + 1 == item.details.sequence:
+                self._set_aside(number, stored, item)
+            return None
+        if (after := self._apply(stored, item)) is stored:
+            return None
+        if (rejection := self._ledger.save(number, stored, after)) is not None:
+            return rejection
+        if item.kind in (Kind.STEP, Kind.STEP_FAILURE):
+            self._counts[account.queue_id, item.kind is Kind.STEP_FAILURE] += 1
+        elif item.kind is Kind.LATE_BRANCH:
+            self._woken.add(number)
+        elif (message := self._find(number, Kind.MESSAGE, item.message_id)) is not None:
+            self._ledger.put(number, checkpoints.end(message, Status.DONE, self._tx.now_ms))
+        return None
+
+    def backoff_ms(self, item: NewStep) -> int:
+        failure = self._find(item.lease.number, item.kind, item.name)
+        return max(0, failure.due_at_ms - self._tx.now_ms) if failure else 0
+
+    def write(self) -> list[Effect]:
+        tx = self._tx
+        effects = suspensions.wake(tx, tx.load_many(sorted(self._woken))) if self._woken else []
+        self._ledger.write()
+        counts = self._counts.items()
+        return effects + [StepsSaved(tx.queue_name(queue_id), count, failed) for (queue_id, failed), count in counts]
+
+    def _find(self, number: int, kind: Kind, name: str) -> Checkpoint | None:
+        return self._ledger.changed.get((number, kind, name)) or self._stored.get((number, kind, name))
+
+    def _apply(self, stored: Checkpoint | None, item: NewStep) -> Checkpoint:
+        """Return the checkpoint that the item leaves behind, which is `stored` if it changes nothing."""
+        now_ms = self._tx.now_ms
+        match item.kind:
+            case Kind.STEP | Kind.COMPENSATION if stored is None:
+                return Checkpoint(
+                    item.kind, item.name, value=item.value, content_type=item.content_type, details=item.details
+                )
+            case Kind.STEP if stored is not None:
+                return stored
+            case Kind.COMPENSATION if stored is not None:
+                return stored if stored.details.turn else checkpoints.with_details(stored, turn=item.details.turn)
+            case Kind.LATE_BRANCH:
+                return stored or Checkpoint(item.kind, item.name, Status.PENDING, now_ms, now_ms)
+            case Kind.STEP_FAILURE:
+                policy = self._policies.get(item.lease.number, backoff.DEFAULT)
+                return checkpoints.fail_try(stored, item, policy, self._tx.context.spread(), now_ms)
+            case _:
+                return checkpoints.observe(stored, item, now_ms)
+
+    def _set_aside(self, number: int, sent: Checkpoint, item: NewStep) -> None:
+        """Keep a value that the handler cannot decode as a failed message, and let the waits for it continue."""
+        failed = replace(sent, status=Status.FAILED, details=Details(self._tx.now_ms, error=item.details.error))
+        if sent.kind is Kind.SIGNAL:
+            failed = replace(failed, kind=Kind.MESSAGE, name=f"#{sent.position + 1}", signal=sent.name)
+            checkpoint_rows.remove(self._tx.db, number, [sent])
+            del self._stored[number, sent.kind, sent.name]
+            for stored in checkpoint_rows.load(self._tx.db, [number], steps=False)[number]:
+                wait = self._find(number, stored.kind, stored.name) or stored
+                is_unseen = wait.kind is Kind.SIGNAL_WAIT and wait.status is Status.DONE and not wait.details.turn
+                if is_unseen and wait.signal == sent.name:
+                    self._ledger.put(number, replace(wait, status=Status.PENDING, details=Details()))
+        self._ledger.put(number, failed)

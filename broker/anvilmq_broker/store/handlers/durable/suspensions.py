@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import checkpoints, lifecycle
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.attempts import Settlement
-from anvilmq_broker.domain.messages.checkpoints import Kind, Status
+from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind, Status
 from anvilmq_broker.store.handlers.common import saving
 from anvilmq_broker.store.handlers.durable.ledger import Ledger
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import checkpoint_rows
 from anvilmq_broker.store.transaction import Transaction
+
+_SAVED_FIRST: Final = {
+    Kind.CALL: "the job has no call named {!r}; add it with AddFlowMerge first",
+    Kind.STEP_FAILURE: "the job has no failed step named {!r}; save the failure with SaveSteps first",
+}
 
 
 class Suspensions:
@@ -31,20 +36,27 @@ class Suspensions:
     def begin(self, item: Settlement) -> Settlement | Rejection:
         """Record the settlement's new waits, and set its delay to the time until the first of its waits ends."""
         stored = self._stored[item.number]
+        inbox = [checkpoint for checkpoint in stored if checkpoint.kind in checkpoints.INBOX]
         known = {(checkpoint.kind, checkpoint.name): checkpoint for checkpoint in stored}
-        waits, added = [], []
+        waits: dict[tuple[Kind, str], Checkpoint] = {}
         for index, wait in enumerate(item.waits):
-            if (key := (wait.kind, wait.name)) not in known:
-                if wait.kind is Kind.CALL:
-                    message = f"the job has no call named {wait.name!r}; add it with AddFlowMerge first"
-                    return Rejection("INVALID_FIELD", message, f"waits[{index}].name")
-                known[key] = checkpoints.begin(wait, stored, self._now_ms)
-                added.append(known[key])
-            waits.append(known[key])
+            if (key := (wait.kind, wait.name)) in known:
+                # A deployment may have changed the names that the wait accepts.
+                waits[key] = checkpoints.with_details(known[key], abandoned=False, signals=wait.signals)
+            elif wait.kind in _SAVED_FIRST:
+                return Rejection("INVALID_FIELD", _SAVED_FIRST[wait.kind].format(wait.name), f"waits[{index}].name")
+            elif key not in waits:
+                waits[key] = checkpoints.begin(wait, inbox, self._now_ms)
+        added = [wait for key, wait in waits.items() if key not in known]
         if (rejection := self._ledger.check(item.number, added)) is not None:
             return rejection
         self._ledger.add(item.number, added)
-        return replace(item, delay_ms=checkpoints.wake_at_ms(waits, self._now_ms) - self._now_ms)
+        for key, before in known.items():
+            if key not in waits and checkpoints.is_awaited(before):
+                self._ledger.put(item.number, checkpoints.with_details(before, abandoned=True))
+            elif waits.get(key, before) != before:
+                self._ledger.put(item.number, waits[key])
+        return replace(item, delay_ms=checkpoints.wake_at_ms([*waits.values()], stored, self._now_ms) - self._now_ms)
 
     def write(self) -> None:
         """Save the waits, after the jobs themselves."""
@@ -60,18 +72,30 @@ def wake(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
 def wake_callers(tx: Transaction) -> list[Effect]:
     """Wake the jobs whose called children have just finished or been deleted."""
     children, tx.staged.ended_calls = tx.staged.ended_calls, []
-    return wake(tx, tx.load_many(sorted({number for (number,) in tx.db.run_each("callers_of", children)})))
-
-
-def end_sleeps(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
-    """End the sleeps of jobs that are being promoted. Return a rejection for each suspended job that has none."""
-    suspended = [job for job in jobs if job.is_suspended(tx.now_ms)]
-    sleeps = [
-        (number, replace(wait, status=Status.DONE))
-        for number, waits in checkpoint_rows.load(tx.db, [job.number for job in suspended], steps=False).items()
-        for wait in waits
-        if wait.kind is Kind.SLEEP and wait.status is Status.PENDING
+    numbers = sorted({number for (number,) in tx.db.run_each("callers_of", children)})
+    callers = [job for job in tx.load_many(numbers) if job.is_suspended(tx.now_ms)]
+    rows = tx.db.run_each("unfinished_calls", [job.number for job in callers]) if callers else []
+    delays_ms = {number: checkpoints.wake_delay_ms(count) for number, count in rows}
+    changes = [
+        lifecycle.wake(job, tx.context, delays_ms.get(job.number, 0))
+        for job in callers
+        if not delays_ms.get(job.number) or job.run_at_ms > tx.now_ms + checkpoints.MAX_WAKE_DELAY_MS
     ]
-    checkpoint_rows.end_waits(tx.db, sleeps)
-    woken = {number for number, _ in sleeps}
-    return {job.number: rejections.not_sleeping(job) for job in suspended if job.number not in woken}
+    return saving.save_all(tx, changes) if changes else []
+
+
+def end_timers(tx: Transaction, jobs: Sequence[Job], *, sleeps: bool) -> set[int]:
+    """End the steps' backoffs, and optionally the sleeps, of jobs that are being promoted.
+
+    Return the numbers of the suspended jobs that have none.
+    """
+    suspended = [job.number for job in jobs if job.is_suspended(tx.now_ms)]
+    kinds = (Kind.STEP_FAILURE, Kind.SLEEP) if sleeps else (Kind.STEP_FAILURE,)
+    ended = [
+        (number, checkpoints.end(wait, Status.DONE, tx.now_ms))
+        for number, waits in checkpoint_rows.load(tx.db, suspended, steps=False).items()
+        for wait in waits
+        if wait.kind in kinds and checkpoints.is_awaited(wait)
+    ]
+    checkpoint_rows.put(tx.db, ended)
+    return set(suspended) - {number for number, _ in ended}

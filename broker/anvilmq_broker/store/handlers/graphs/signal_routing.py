@@ -10,7 +10,8 @@ from anvilmq_broker.domain.flows import step_rules
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.checkpoints import SendSignal, SentSignal
 from anvilmq_broker.domain.messages.graphs import StepKind
-from anvilmq_broker.store.handlers.common import saving
+from anvilmq_broker.domain.queues import queue_scope
+from anvilmq_broker.store.handlers.common import saving, subtrees
 from anvilmq_broker.store.handlers.durable import signals
 from anvilmq_broker.store.protocol import Applied
 from anvilmq_broker.store.rows import graph_rows
@@ -26,7 +27,10 @@ def send_signal(tx: Transaction, command: SendSignal) -> Applied:
         return signals.send_to(tx, job, command)
     step = _find_step(tx, job, command.name)
     if isinstance(step, Rejection):
-        return Applied(step, [])
+        return _send_to_handlers(tx, job, command) or Applied(step, [])
+    if command.message_id:
+        message = f"message_id: the step {command.name!r} waits for a signal; send a signal instead of a message"
+        return Applied(Rejection("INVALID_FIELD", message, "message_id"), [])
     # The signal is stored in any case, so that a step that starts later finds it, and a repeated request is recognized.
     applied = signals.send_to(tx, step, command)
     if not isinstance(applied.outcome, SentSignal) or step.terminal or not step.started_at_ms:
@@ -34,6 +38,23 @@ def send_signal(tx: Transaction, command: SendSignal) -> Applied:
     # Completing the step here, rather than in a later wave, keeps its timeout from overtaking an accepted signal.
     change = step_rules.complete(tx.load_many([step.number])[0], command.value, tx.now_ms, command.content_type)
     return Applied(replace(applied.outcome, state=change.job.state), applied.effects + saving.save(tx, change))
+
+
+def _send_to_handlers(tx: Transaction, target: Job, command: SendSignal) -> Applied | None:
+    """Send a signal to every durable handler in the graph that waits for it, or a message to the first one."""
+    nodes = [node for node in subtrees.descendants(tx, target) if not node.is_jobless]
+    if not (receivers := signals.find_receivers(tx, nodes, command)):
+        return None
+    if (rejection := queue_scope.check(receivers, command.allowed)) is not None:
+        return Applied(rejection, [])
+
+    def send() -> Applied | Rejection:
+        results = [signals.send_to(tx, receiver, command) for receiver in receivers]
+        rejected = (result.outcome for result in results if isinstance(result.outcome, Rejection))
+        return next(rejected, Applied(results[-1].outcome, [effect for result in results for effect in result.effects]))
+
+    result = tx.undo_if_rejected(send)
+    return Applied(result, []) if isinstance(result, Rejection) else result
 
 
 def _find_step(tx: Transaction, target: Job, name: str) -> Job | Rejection:

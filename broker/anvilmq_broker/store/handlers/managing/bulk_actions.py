@@ -74,7 +74,13 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
     if BLOCKED in conflicts.values():
         return Applied(BLOCKED, [])
     jobs = [job for job in jobs if job.number not in conflicts]
-    _, effects = retries.retry_all(tx, jobs, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts)
+    _, effects = retries.retry_all(
+        tx,
+        jobs,
+        allowed=command.filter.allowed,
+        reset_attempts=command.reset_attempts,
+        keep_attempts=command.keep_attempts,
+    )
     return Applied(_result(len(jobs), trees, conflicts, cursor), effects)
 
 
@@ -119,20 +125,21 @@ def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
 
 def _promote(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
     matches = selection.load(tx)
-    waiting = suspensions.end_sleeps(tx, matches)
+    waiting = suspensions.end_timers(tx, matches, sleeps=command.force)
     jobs = [job for job in matches if job.run_at_ms > tx.now_ms and job.number not in waiting]
-    held = [*(rejections.in_ordering_delay(job) for job in matches if job.run_at_ms <= tx.now_ms), *waiting.values()]
+    held = [rejections.in_ordering_delay(job) for job in matches if job.run_at_ms <= tx.now_ms]
+    held += [rejections.suspended(job) for job in matches if job.number in waiting]
     reasons = {rejection.reason: rejection.message for rejection in held}
     result = BulkResult(len(jobs), skipped=len(held), skip_reasons=reasons, next=selection.next)
     return Applied(result, edits.promote_all(tx, jobs) + administered(command.action, jobs) if jobs else [])
 
 
 def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    jobs = [job for job in selection.load(tx) if not job.cancel_requested]
+    jobs = [job for job in selection.load(tx) if command.force or not job.cancel_requested]
     if any(job.is_jobless for job in jobs):
         return _cancel_with_steps(tx, command, selection)
-    cancelled, signalled, effects = cancellations.cancel_all(tx, jobs, command.reason)
-    result = BulkResult(cancelled, signalled, len(selection.matches) - len(jobs), next=selection.next)
+    cancelled, signalled, effects = cancellations.cancel_all(tx, jobs, command.reason, force=command.force)
+    result = BulkResult(cancelled, signalled, len(selection.matches) - cancelled - signalled, next=selection.next)
     return Applied(result, effects)
 
 
@@ -148,13 +155,16 @@ def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection
         if (job.is_jobless and job.number in matching) or trees.parents.get(job.number) in cascading:
             cascading.add(job.number)
     jobs = [job for job in trees.jobs if job.number in matching or job.number in cascading]
-    cancelled, signalled, effects = cancellations.cancel_all(tx, jobs, command.reason)
+    cancelled, signalled, effects = cancellations.cancel_all(tx, jobs, command.reason, force=command.force)
     return Applied(replace(_result(cancelled, trees, blocked, cursor), signalled=signalled), effects)
 
 
 def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
     trees, cursor = selection.load_subtrees(tx)
     blocked = removals.find_blocked(trees, command.filter.allowed, force=command.force)
+    needed = {} if command.force else _needed_by_workflows(tx, trees, blocked)
+    # Cleaning is routine, and keeps what retention keeps without reporting it as a problem.
+    skipped, blocked = blocked if command.action is BulkAction.CLEAN else needed | blocked, needed | blocked
     jobs = _deletable(trees, blocked)
     effects: list[Effect] = []
     removed: list[Job] = []
@@ -163,11 +173,24 @@ def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
         effects += removals.delete_all(tx, jobs)
         removed += jobs
         jobs = _released_subtrees(tx, command, parents)
-    result = _result(len(removed), trees, blocked, cursor)
+    result = _result(len(removed), trees, skipped, cursor)
     if command.include_ids:
         matches = (job for job in trees.tops if job.number not in blocked)
         result = replace(result, ids=[job.custom_id or ids.encode(job.created_ms, job.number) for job in matches])
     return Applied(result, effects + administered(command.action, removed))
+
+
+def _needed_by_workflows(tx: Transaction, trees: Subtrees, blocked: Mapping[int, Rejection]) -> dict[int, Rejection]:
+    """Return a rejection for each finished call or step whose parent stays and has not completed (rule 1.12)."""
+    nodes = {
+        job.number: job for job in trees.tops if job.terminal and job.level > 1 and (job.called or job.graph_flags)
+    }
+    edges = tx.db.run_each("ancestor_edges", sorted(nodes)) if nodes else []
+    parents = {child: parent for parent, child, *_ in edges if child in nodes}
+    unfinished = {job.number for job in tx.load_many(sorted({*parents.values()})) if job.state is not State.COMPLETED}
+    needed = {child: rejections.needed_by_workflow(nodes[child]) for child in parents if parents[child] in unfinished}
+    removed = {job.number for job in _deletable(trees, {**blocked, **needed})}
+    return {number: rejection for number, rejection in needed.items() if number not in removed}
 
 
 def _waiting_parents(tx: Transaction, jobs: list[Job], queue: str) -> list[int]:

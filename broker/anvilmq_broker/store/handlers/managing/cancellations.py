@@ -11,7 +11,7 @@ from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import CancelFlow, CancelledFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, CancelledJob
 from anvilmq_broker.domain.queues import queue_scope
-from anvilmq_broker.domain.state import InterruptCause, State
+from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.common import saving, subtrees
 from anvilmq_broker.store.handlers.flows import flows
@@ -27,36 +27,45 @@ def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
     descendants = subtrees.descendants(tx, job) if command.cascade or (job.is_held and job.is_jobless) else []
     if (rejection := queue_scope.check(descendants, command.allowed)) is not None:
         return Applied(rejection, [])
-    _, _, effects = cancel_all(tx, [job, *descendants], command.reason)
+    _, _, effects = cancel_all(tx, [job, *descendants], command.reason, force=command.force)
     after = tx.load(command.ref) if effects else job
     assert after is not None
-    return Applied(CancelledJob(after.state, after.state is State.ACTIVE, job.terminal), effects)
+    return Applied(CancelledJob(after.state, not after.terminal, job.terminal), effects)
 
 
 def cancel_all(
-    tx: Transaction, jobs: Sequence[Job], reason: str = "", causes: Mapping[int, JobRef] | None = None
+    tx: Transaction,
+    jobs: Sequence[Job],
+    reason: str = "",
+    causes: Mapping[int, JobRef] | None = None,
+    *,
+    force: bool = False,
 ) -> tuple[int, int, list[Effect]]:
     """Cancel jobs in order. Parents must come first, so that they do not react to their children's cancellation.
 
-    `causes` maps the number of each job to the run that replaces it.
+    `causes` maps the number of each job to the run that replaces it. With `force`, no handler compensates.
 
     Returns:
-        The number of cancelled jobs, the number of active jobs that were asked to stop, and the effects.
+        The number of cancelled jobs, the number of jobs that were asked to stop or to compensate, and the effects.
     """
     changes = saving.ChangeBuffer(tx, jobs)
-    cancelled, interrupts = 0, list[Effect]()
+    cancelled, signalled, interrupts = 0, 0, list[Effect]()
     for job in jobs:
         # Cancelling an earlier node may have changed this one.
-        change = lifecycle.cancel(changes.jobs[job.number], reason, tx.now_ms, causes[job.number] if causes else None)
+        current, caused_by = changes.jobs[job.number], causes[job.number] if causes else None
+        if force:
+            change = lifecycle.cancel(current, reason, tx.now_ms, caused_by)
+        else:
+            change = lifecycle.cancel_gracefully(current, reason, tx.context, caused_by)
         if change is None:
             continue
         changes.apply(change)
-        if job.token is None:
-            cancelled += 1
-        else:
+        cancelled += change.ended
+        signalled += not change.ended
+        if job.token is not None:
             cause = InterruptCause.CANCEL_REQUESTED
             interrupts.append(protocol.Interrupted(job.number, job.created_ms, job.token, cause, reason))
-    return cancelled, len(interrupts), changes.write() + interrupts
+    return cancelled, signalled, changes.write() + interrupts
 
 
 def cancel_flow(tx: Transaction, command: CancelFlow) -> Applied:
@@ -66,5 +75,5 @@ def cancel_flow(tx: Transaction, command: CancelFlow) -> Applied:
         return Applied(rejections.flow_not_found(command.flow), [])
     if (rejection := queue_scope.check(nodes, command.allowed)) is not None:
         return Applied(rejection, [])
-    cancelled, signalled, effects = cancel_all(tx, nodes, command.reason)
+    cancelled, signalled, effects = cancel_all(tx, nodes, command.reason, force=command.force)
     return Applied(CancelledFlow(cancelled, signalled), effects)

@@ -91,8 +91,8 @@ def promote_job(tx: Transaction, command: PromoteJob) -> Applied:
         if view.reported_state(reported, tx.now_ms) is State.DELAYED:
             return Applied(rejections.in_ordering_delay(job), [])
         return Applied(rejections.job_state(replace(job, state=state), "delayed jobs"), [])
-    if rejection := suspensions.end_sleeps(tx, [job]).get(job.number):
-        return Applied(rejection, [])
+    # A job without a sleep runs too, because a new version of its handler may no longer have the wait.
+    suspensions.end_timers(tx, [job], sleeps=True)
     return Applied(Done(), [*promote_all(tx, [job]), Administered(job.queue, "promote", 1)])
 
 

@@ -72,7 +72,7 @@ class StoredGraph:
             chosen.update(job.number for job in self._descendants([number]) if job.state in _UNSUCCESSFUL)
         steps = {self._step_of(number) for number in chosen}
         restarted = _reachable(steps, self._dependents) | {
-            number for number in chosen if self._is_finished_loop(number)
+            number for number in chosen if self._keeps_old_result(number)
         }
         if restart:
             restarted |= steps if targets[0].level == 1 else {job.number for job in targets}
@@ -111,9 +111,10 @@ class StoredGraph:
     def _gate(self, job: Job) -> Gate:
         return Gate(*self._steps[job.number][1].gate) if job.number in self._steps else job.gate or Gate()
 
-    def _is_finished_loop(self, number: int) -> bool:
+    def _keeps_old_result(self, number: int) -> bool:
+        """Return whether a node would only repeat its result, from its items or from the steps that its handler saved."""
         is_loop = number in self._steps and self._steps[number][1].kind is StepKind.FOR_EACH
-        return is_loop and self.jobs[number].state is State.COMPLETED
+        return (is_loop or self.jobs[number].durable) and self.jobs[number].state is State.COMPLETED
 
     def _step_of(self, number: int) -> int:
         while number not in self._steps:

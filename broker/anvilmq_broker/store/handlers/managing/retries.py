@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow, step_rules
@@ -15,7 +17,7 @@ from anvilmq_broker.domain.messages.jobs import RetriedJob, RetryJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.common import pins, receipts, removals, reservations, saving, subtrees
-from anvilmq_broker.store.handlers.durable import calls
+from anvilmq_broker.store.handlers.durable import calls, failures
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.handlers.graphs import progress
 from anvilmq_broker.store.handlers.managing.graph_retries import Reset, StoredGraph
@@ -39,14 +41,23 @@ def retry_job(tx: Transaction, command: RetryJob) -> Applied:
     cleared = calls.clear(tx, job, command.allowed) if command.restart and job.durable else []
     if isinstance(cleared, Rejection):
         return Applied(cleared, [])
+    if command.restart:
+        job = replace(job, compensates=False, compensating=False)
+    later_steps = failures.later_steps(tx, job)
     (retried,), effects = retry_all(
-        tx, [job], reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts, lifo=command.lifo
+        tx,
+        [job],
+        allowed=command.allowed,
+        reset_attempts=command.reset_attempts,
+        keep_attempts=command.keep_attempts,
+        lifo=command.lifo,
     )
-    return Applied(RetriedJob(retried.state), cleared + effects)
+    return Applied(RetriedJob(retried.state, later_steps), cleared + effects)
 
 
 def _retry_step(tx: Transaction, job: Job, command: RetryJob) -> Applied:
     assert job.flow is not None
+    later_steps = () if command.restart else failures.later_steps(tx, job)
     reset = StoredGraph(tx, job.flow).plan([job], command.allowed, restart=command.restart)
     result = retry_in_graph(tx, reset, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts)
     if isinstance(result, Rejection):
@@ -56,7 +67,7 @@ def _retry_step(tx: Transaction, job: Job, command: RetryJob) -> Applied:
         return Applied(rejections.job_state(job, "flows in which a step failed; retry one of its steps instead"), [])
     effects += progress.advance(tx)
     (retried,) = tx.load_many([job.number])
-    return Applied(RetriedJob(retried.state), effects)
+    return Applied(RetriedJob(retried.state, later_steps), effects)
 
 
 def retry_in_graph(tx: Transaction, reset: Reset | Rejection, **options: bool) -> tuple[int, list[Effect]] | Rejection:
@@ -71,7 +82,7 @@ def retry_in_graph(tx: Transaction, reset: Reset | Rejection, **options: bool) -
             tx.db.run("delete_checkpoints", job.number)
     # Deleting children changes their parents.
     jobs = tx.load_many([job.number for job in reset.jobs]) if reset.removed else reset.jobs
-    effects += retry_all(tx, jobs[::-1], reset.restarted, **options)[1]
+    effects += retry_all(tx, jobs[::-1], reset.restarted, None, **options)[1]
     tx.staged.graph_nodes.update(job.number for job in jobs if job.level <= 2)
     return len(jobs), effects
 
@@ -106,18 +117,28 @@ def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
 
 
 def retry_all(
-    tx: Transaction, jobs: Sequence[Job], restarted: Mapping[int, Gate] | None = None, **options: bool
+    tx: Transaction,
+    jobs: Sequence[Job],
+    restarted: Mapping[int, Gate] | None = None,
+    allowed: list[str] | None = None,
+    **options: bool,
 ) -> tuple[list[Job], list[Effect]]:
     """Retry jobs that have no key conflicts, with the options of `lifecycle.retry`.
 
-    Return the updated jobs and the effects. `restarted` is described in `graph_retries.Reset`.
+    Return the updated jobs and the effects. `restarted` is described in `graph_retries.Reset`. A called job that made
+    one of them fail is retried too, if its queue is `allowed`.
     """
+    requested, children = jobs, failures.failed_calls(tx, jobs, allowed)
+    if children and not key_conflicts(tx, [*children, *jobs]):
+        jobs = [*children, *jobs]
+    called = failures.reset(tx, jobs)
     changes = saving.ChangeBuffer(tx, jobs)
     pending = Counter[int]()
     if nodes := {job.number for job in jobs if job.flow is not None}:
         pins.unpin(tx, sorted(nodes))
         for parent, child, policy, state in tx.db.run_each("child_edges", sorted(nodes), subtrees.NO_LIMIT):
-            if child in nodes or flow.waits_for(State(state), policy):
+            # A caller runs again and waits in its call, so that its handler sees how the child ends.
+            if child not in called and (child in nodes or flow.waits_for(State(state), policy)):
                 pending[parent] += 1
                 changes.held[parent, child] = True
     for job in jobs:
@@ -131,4 +152,4 @@ def retry_all(
         tx.db.run_each("drop_results", [job.number for job in jobs])
     receipts.restore_receipts(tx, jobs)
     reservations.restore(tx, jobs)
-    return [changes.jobs[job.number] for job in jobs], effects + administered("retry", jobs)
+    return [changes.jobs[job.number] for job in requested], effects + administered("retry", jobs)

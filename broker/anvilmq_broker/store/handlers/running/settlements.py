@@ -13,6 +13,7 @@ from anvilmq_broker.domain.jobs import execution
 from anvilmq_broker.domain.messages.attempts import Retention, Settle, Settled, Settlement
 from anvilmq_broker.store.handlers.common import retention_counts
 from anvilmq_broker.store.handlers.common.saving import ChangeBuffer
+from anvilmq_broker.store.handlers.durable import failures
 from anvilmq_broker.store.handlers.durable.suspensions import Suspensions
 from anvilmq_broker.store.handlers.running.completions import Completions
 from anvilmq_broker.store.protocol import Applied, Effect
@@ -94,6 +95,8 @@ def _settle_one(
             item = begun
         change = execution.settle(job, item, tx.context)
         changes.apply(change)
+        if item.discarded_failures and not job.cancel_requested:
+            failures.discard(tx, change.job, item.discarded_failures)
         return int(change.job.state)
     if (response := execution.replayed_state(job, item)) is not None:
         return response

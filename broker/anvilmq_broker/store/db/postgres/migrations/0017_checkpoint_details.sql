@@ -1,0 +1,2 @@
+-- How a step or wait ended, encoded as `Details` in domain/messages/checkpoints.py.
+ALTER TABLE checkpoints ADD COLUMN details bytea;

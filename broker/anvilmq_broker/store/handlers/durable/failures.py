@@ -1,0 +1,89 @@
+"""Discards saved failures, so that a retry runs those steps and calls again (rules 10.6 and 10.7)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.jobs import checkpoints
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Details, Kind, Status
+from anvilmq_broker.domain.queues import queue_scope
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.store.handlers.common import subtrees
+from anvilmq_broker.store.rows import checkpoint_rows
+from anvilmq_broker.store.transaction import Transaction
+
+_FAILURES: Final = (Kind.STEP_FAILURE, Kind.CALL)
+_MAX_LATER_STEPS: Final = 10
+
+
+def discard(tx: Transaction, job: Job, names: Sequence[str]) -> None:
+    """Discard the failures that a run ended with. If the job has failed, only mark them for a manual retry."""
+    stored = checkpoint_rows.find(tx.db, [(job.number, kind, name) for name in set(names) for kind in _FAILURES])
+    failures = [checkpoint for checkpoint in stored.values() if checkpoint.status is Status.FAILED]
+    if job.terminal:
+        checkpoint_rows.put(tx.db, [(job.number, checkpoints.with_details(old, ended_job=True)) for old in failures])
+    else:
+        _forget(tx, job, failures)
+
+
+def failed_calls(tx: Transaction, jobs: Sequence[Job], allowed: list[str] | None) -> list[Job]:
+    """Return the jobs to retry together with these: the called jobs that made them fail, and their failed descendants."""
+    found: dict[int, Job] = {}
+    callers = [job.number for job in jobs if job.durable]
+    while callers:
+        stored = checkpoint_rows.load(tx.db, callers, steps=False).values()
+        called = [call.child.number for calls in stored for call in calls if call.child and call.details.ended_job]
+        level = [child for child in tx.load_many(called) if _is_retryable(child, allowed)] if called else []
+        callers = []
+        for job in level:
+            # A child that this job called is retried only if it made this job fail, which the next round finds out.
+            tree = subtrees.load(tx, [job])
+            chosen = {job.number: job}
+            for node in tree.jobs[1:]:
+                if tree.parents[node.number] in chosen and not node.called and _is_retryable(node, allowed):
+                    chosen[node.number] = node
+            callers += [node.number for node in chosen.values() if node.durable]
+            found |= chosen
+    given = {job.number for job in jobs}
+    return [found[number] for number in sorted(found.keys() - given, reverse=True)]
+
+
+def later_steps(tx: Transaction, job: Job) -> tuple[str, ...]:
+    """Return the steps and calls that began after the outcomes that a manual retry discards."""
+    stored = checkpoint_rows.load(tx.db, [job.number])[job.number] if job.durable else []
+    first = min(filter(None, (old.details.turn for old in stored if _is_discarded(old, job))), default=0)
+    done = (old for old in stored if old.kind in (Kind.STEP, Kind.CALL) and old.status is Status.DONE)
+    return tuple(old.name for old in done if 0 < first <= old.details.after_turn)[:_MAX_LATER_STEPS]
+
+
+def reset(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
+    """Discard the outcomes that ended jobs which are being retried. Return the numbers of the jobs that they called."""
+    durable = {job.number: job for job in jobs if job.durable}
+    called = set[int]()
+    for number, stored in checkpoint_rows.load(tx.db, list(durable), steps=False).items():
+        _forget(tx, durable[number], [old for old in stored if _is_discarded(old, durable[number])])
+        if durable[number].compensating and not durable[number].undoes_cancellation:
+            limits = (old for old in stored if old.kind is Kind.COMPENSATION)
+            checkpoint_rows.put(tx.db, [(number, replace(old, status=Status.DONE, due_at_ms=0)) for old in limits])
+        called.update(old.child.number for old in stored if old.child)
+    return called
+
+
+def _is_discarded(checkpoint: Checkpoint, job: Job) -> bool:
+    return checkpoint.details.ended_job or (checkpoint.kind is Kind.COMPENSATION and job.undoes_cancellation)
+
+
+def _is_retryable(job: Job, allowed: list[str] | None) -> bool:
+    return job.state in (State.FAILED, State.CANCELLED) and queue_scope.allowed(job.queue, allowed)
+
+
+def _forget(tx: Transaction, job: Job, failures: Sequence[Checkpoint]) -> None:
+    calls = [
+        replace(old, status=Status.DONE, value=b"", details=Details()) for old in failures if old.kind is Kind.CALL
+    ]
+    checkpoint_rows.put(tx.db, [(job.number, call) for call in calls])
+    checkpoint_rows.remove(tx.db, job.number, [old for old in failures if old.kind is not Kind.CALL])

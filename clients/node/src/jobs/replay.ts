@@ -1,0 +1,207 @@
+import type { Init } from "../common/payloads";
+import * as api from "../generated/api";
+
+/** How long a run waits for a branch that an earlier run left behind, and for one that may be about to replay. */
+const LATE_BRANCH_MS = 60_000;
+const UNREACHED_TURN_MS = 100;
+
+interface Blocked {
+  resume(): void;
+}
+
+/** What a run does when none of its branches can continue. */
+export interface Ending {
+  suspend(waits: Init<api.Wait>[]): void;
+  finish(): void;
+}
+
+/**
+ * Decides when each branch of a durable processor may continue, and when its run suspends.
+ *
+ * Every outcome that the processor sees has a turn, which is saved with it. Branches receive their outcomes one at a
+ * time, in the order of their turns, so `Promise.race` and `Promise.all` end the same way in every run.
+ *
+ * Node.js cannot tell whether a branch is waiting for ordinary I/O. A branch that reaches a step or wait after the
+ * suspension therefore wakes the job, and later runs wait for that name before they suspend.
+ */
+export class Replay {
+  /** The latest turn that the processor has seen. */
+  seen = 0;
+  /** Whether the run has ended. Nothing starts after this is set. */
+  ended = false;
+  /** The checkpoint of a cancelled job that is compensating. */
+  readonly compensation: api.Checkpoint | undefined;
+  /** Whether that cancellation has yet to reach the processor, and the turn at which it does. */
+  cancelling: boolean;
+  cancelTurn: number;
+  readonly #savedTurns: Set<number>;
+  readonly #newTurns = new Set<number>();
+  readonly #lateNames: Set<string>;
+  readonly #lateUntil: number;
+  readonly #byTurn = new Map<number, Blocked>();
+  #starting: (Blocked & { order: number; exclusive: boolean })[] = [];
+  #parked: (Blocked & { wait: Init<api.Wait> | undefined })[] = [];
+  #lastTurn: number;
+  #running = 0;
+  #reading = 0;
+  #finishing = false;
+  #stopping = false;
+  #unreached = { turn: 0, until: 0 };
+  #scheduled = false;
+  #timer: NodeJS.Timeout | undefined;
+
+  constructor(
+    { checkpoints, attemptTimeoutMs }: api.Delivery,
+    private readonly ending: Ending,
+  ) {
+    const turns = checkpoints.map(({ turn }) => turn).filter(Boolean);
+    this.#savedTurns = new Set(turns.sort((a, b) => a - b));
+    this.#lastTurn = turns.at(-1) ?? 0;
+    const ofKind = (wanted: api.CheckpointKind) => checkpoints.filter(({ kind }) => kind === wanted);
+    this.#lateNames = new Set(ofKind(api.CheckpointKind.LATE_BRANCH).map(({ name }) => name));
+    this.#lateUntil = performance.now() + Math.min(LATE_BRANCH_MS, attemptTimeoutMs / 2 || LATE_BRANCH_MS);
+    this.compensation = ofKind(api.CheckpointKind.COMPENSATION).find(({ dueAtMs }) => dueAtMs);
+    this.cancelling = this.compensation !== undefined;
+    this.cancelTurn = this.compensation?.turn ?? 0;
+  }
+
+  reach(name: string): void {
+    this.#lateNames.delete(name);
+  }
+
+  /** Reserves the next turn. Later ones wait until it has been received or dropped. */
+  newTurn(): number {
+    this.#newTurns.add(++this.#lastTurn);
+    return this.#lastTurn;
+  }
+
+  dropTurn(turn: number): void {
+    this.#savedTurns.delete(turn);
+    this.#newTurns.delete(turn);
+    this.#schedule();
+  }
+
+  /** Waits until the processor may see the outcome with this turn, or not at all if the turn is 0. */
+  async receiveTurn(turn: number): Promise<void> {
+    if (turn) await this.#block((blocked) => this.#byTurn.set(turn, blocked));
+  }
+
+  /**
+   * Waits until the branch may start new work, or see a wait that ended at `order`.
+   *
+   * @param exclusive Whether the branch would consume something, so that earlier outcomes must be seen first.
+   */
+  async start(order = 0, exclusive = false): Promise<void> {
+    if (order || this.#savedTurns.size) {
+      await this.#block((blocked) => this.#starting.push({ ...blocked, order, exclusive }));
+    }
+  }
+
+  /** Suspends the job once no branch can continue. It resolves only if the branch must receive a cancellation. */
+  park(wait: Init<api.Wait> | undefined): Promise<void> {
+    return this.#block((blocked) => this.#parked.push({ ...blocked, wait }));
+  }
+
+  /** Runs an operation that the end of the run must wait for. Replay also waits for one that `isRead`. */
+  async running<T>(operation: () => Promise<T>, isRead = false): Promise<T> {
+    this.#running++;
+    this.#reading += Number(isRead);
+    try {
+      return await operation();
+    } finally {
+      this.#running--;
+      this.#reading -= Number(isRead);
+      this.#schedule();
+    }
+  }
+
+  /** Ends the run once its other branches have ended or are waiting. With `stop`, only running steps continue. */
+  finish(stop: boolean): void {
+    this.#finishing = true;
+    this.#stopping ||= stop;
+    this.#schedule();
+  }
+
+  #block(register: (blocked: Blocked) => unknown): Promise<void> {
+    return new Promise((resume) => {
+      register({ resume });
+      this.#schedule();
+    });
+  }
+
+  /** Every promise that the last outcome resolved has run its callbacks by the next iteration of the event loop. */
+  #schedule(): void {
+    if (this.#scheduled || this.ended) return;
+    this.#scheduled = true;
+    clearTimeout(this.#timer);
+    setImmediate(() => {
+      this.#scheduled = false;
+      if (this.#advance()) this.#schedule();
+    });
+  }
+
+  /** Lets the next branch continue, or ends the run if none can. Returns whether a branch continued. */
+  #advance(): boolean {
+    if (this.ended) return false;
+    if (this.#stopping) return !this.#running && this.#end(() => this.ending.finish());
+    const [saved = 0] = this.#savedTurns;
+    const [fresh = 0] = this.#newTurns;
+    if (this.#release(saved) || this.#release(fresh)) return true;
+    if (this.#reading || !(this.#byTurn.size || this.#starting.length || this.#parked.length || this.#finishing)) {
+      return false;
+    }
+    if (saved && saved !== this.#unreached.turn) {
+      this.#unreached = { turn: saved, until: performance.now() + (saved === this.cancelTurn ? 0 : UNREACHED_TURN_MS) };
+    }
+    const patienceMs =
+      Math.max(saved && this.#unreached.until, this.#lateNames.size && this.#lateUntil) - performance.now();
+    if (patienceMs > 0) {
+      this.#timer = setTimeout(() => this.#schedule(), patienceMs);
+      return false;
+    }
+    // No branch is going to reach the next saved turn, for example because the processor has changed.
+    const turn = [...this.#savedTurns].find((turn) => this.#byTurn.has(turn)) ?? 0;
+    const isCancelFirst = this.cancelling && this.#parked.length && this.cancelTurn && this.cancelTurn < turn;
+    if ((!isCancelFirst && this.#release(turn)) || this.#admit()) return true;
+    return !this.#running && !this.#newTurns.size && this.#endRun();
+  }
+
+  #release(turn: number): boolean {
+    const blocked = this.#byTurn.get(turn);
+    if (!blocked) return false;
+    this.#byTurn.delete(turn);
+    this.dropTurn(turn);
+    this.seen = Math.max(this.seen, turn);
+    blocked.resume();
+    return true;
+  }
+
+  #admit(): boolean {
+    this.#starting.sort((a, b) => a.order - b.order);
+    const shared = this.#starting.findIndex(({ exclusive }) => exclusive);
+    const count = shared < 0 ? this.#starting.length : shared || Number(!this.#newTurns.size);
+    for (const { resume } of this.#starting.splice(0, count)) resume();
+    return count > 0;
+  }
+
+  #endRun(): boolean {
+    if (this.cancelling && this.#parked.length) {
+      this.cancelling = false;
+      this.cancelTurn ||= ++this.#lastTurn;
+      this.dropTurn(this.cancelTurn);
+      this.seen = Math.max(this.seen, this.cancelTurn);
+      for (const { resume } of this.#parked.splice(0)) resume();
+      return true;
+    }
+    const waits = this.#parked.flatMap(({ wait }) => wait ?? []);
+    const mustResume = this.compensation || waits.some(({ kind }) => kind === api.CheckpointKind.STEP_FAILURE);
+    if (waits.length && (mustResume || !this.#finishing)) return this.#end(() => this.ending.suspend(waits));
+    return this.#finishing && this.#end(() => this.ending.finish());
+  }
+
+  #end(report: () => void): false {
+    this.ended = true;
+    report();
+    return false;
+  }
+}

@@ -1,0 +1,235 @@
+// A durable processor does what it would do if it ran once, in one process that never crashed. Each generated processor
+// runs as plain JavaScript, and again as a job that is suspended and crashed at random points.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { type Job, UnrecoverableError, type Worker } from "@anvilmq/client";
+import { range, setup, until } from "./support";
+
+const RUNS = Number(process.env.ANVILMQ_ORACLE_RUNS ?? 24);
+const MAX_TRIES = 3;
+
+type Methods = Pick<Job, "step" | "sleep" | "waitForSignal" | "receive" | "call">;
+type Node = (context: Context, scope: string) => Promise<unknown>;
+interface Context {
+  job: Methods;
+  queueName: string;
+  world: World;
+  /** The paths of the durable run, from which a plain run takes the winners of races. */
+  winners?: World["paths"];
+  disturb(point: string, canSuspend: boolean): Promise<void>;
+}
+
+class Declined extends Error {}
+
+/** The side effects of one job, and every path that one of its runs took. */
+class World {
+  readonly tries = new Map<string, number>();
+  readonly interrupted = new Map<string, number>();
+  readonly unfinished = new Set<string>();
+  readonly paths = new Map<string, Set<string>>();
+
+  took(name: string, path: string): string {
+    this.paths.set(name, (this.paths.get(name) ?? new Set()).add(path));
+    return path;
+  }
+}
+
+function increment(counts: Map<string, number>, name: string): number {
+  counts.set(name, (counts.get(name) ?? 0) + 1);
+  return counts.get(name) as number;
+}
+
+/** Returns a function that picks a whole number below its argument. */
+function seeded(seed: number): (limit: number) => number {
+  let state = Math.imul(seed + 1, 0x9e3779b1);
+  return (limit) => {
+    state = Math.imul(state, 1_664_525) + 1_013_904_223;
+    return (state >>> 16) % limit;
+  };
+}
+
+function generate(seed: number): { program: Node; signals: string[]; topics: Set<string> } {
+  const pick = seeded(seed);
+  const signals: string[] = [];
+  const topics = new Set<string>();
+  let count = 0;
+
+  function step(failures: number, name = `n${count++}`, delayMs = 0): Node {
+    return ({ job, world, disturb }, scope) => {
+      const key = scope + name;
+      world.unfinished.add(key);
+      const effect = async () => {
+        const tries = increment(world.tries, key);
+        await disturb(key, false);
+        await sleep(delayMs);
+        if (tries <= failures) throw new Declined(key);
+        return key;
+      };
+      return job.step(key, effect).finally(() => world.unfinished.delete(key));
+    };
+  }
+
+  function block(depth: number, topic: string): Node {
+    const nodes = range(1 + pick(3)).map(() => [`before n${count++}`, node(depth, topic)] as const);
+    return async (context, scope) => {
+      const values = [];
+      for (const [point, run] of nodes) {
+        await context.disturb(scope + point, true);
+        values.push((await run(context, scope)) ?? null);
+      }
+      return values;
+    };
+  }
+
+  function node(depth: number, topic: string): Node {
+    const name = `n${count++}`;
+    const inner = (ownTopic = topic) => block(depth - 1, ownTopic);
+    switch (pick(depth ? 14 : 7)) {
+      case 0:
+        return ({ job }, scope) => job.sleep(scope + name, 1);
+      case 1: {
+        const data = pick(3) === 0;
+        return ({ job, queueName }, scope) => job.call(scope + name, { name: "child", queueName, data });
+      }
+      case 2:
+        signals.push(name);
+        return ({ job }, scope) => job.waitForSignal(name, { name: scope + name });
+      case 3:
+        topics.add(topic);
+        return ({ job }, scope) => job.receive(scope + name, topic);
+      case 7:
+      case 8:
+      case 9: {
+        const [body, handler, last] = [inner(), inner(), inner()];
+        return async (context, scope) => {
+          try {
+            const values = await body(context, scope);
+            return [context.world.took(scope + name, "no error"), values];
+          } catch (error) {
+            return [context.world.took(scope + name, describe(error)), await handler(context, scope)];
+          } finally {
+            await last(context, scope);
+          }
+        };
+      }
+      case 10: {
+        const body = inner();
+        return async (context, scope) => [
+          await body(context, `${scope}${name}.0.`),
+          await body(context, `${scope}${name}.1.`),
+        ];
+      }
+      case 11: {
+        const branches = [inner(`${name}-0`), inner(`${name}-1`)];
+        return (context, scope) => Promise.all(branches.map((run) => run(context, scope).catch(describe)));
+      }
+      case 12: {
+        const steps = [step(0, undefined, 5), step([0, 1, 2, 99][pick(4)] as number), step(1, undefined, 5)];
+        return (context, scope) => Promise.all(steps.map((run) => run(context, scope)));
+      }
+      case 13: {
+        const racers = [step(0, undefined, pick(10)), step(pick(2), undefined, pick(10))];
+        return async (context, scope) => {
+          const results = racers.map((run, index) => run(context, scope).then(() => `${index}`));
+          const [winner = "0"] = context.winners?.get(scope + name) ?? [];
+          return context.world.took(
+            scope + name,
+            (await (context.winners ? results[Number(winner)] : Promise.race(results))) as string,
+          );
+        };
+      }
+      default:
+        return step([0, 0, 0, 1, 2, 99][pick(6)] as number);
+    }
+  }
+
+  return { program: block(2, "inbox"), signals, topics };
+}
+
+function describe(error: unknown): string {
+  return error instanceof Declined ? `declined ${error.message}` : "the call failed";
+}
+
+/** Does what a durable job promises to do, in one process and with no broker. */
+function plainJob(steps: Promise<unknown>[]): Methods {
+  const received = new Map<string, number>();
+  const methods = {
+    step(_name: string, run: () => Promise<unknown>) {
+      const result = range(MAX_TRIES - 1).reduce((tried) => tried.catch(run), run());
+      steps.push(result);
+      return result;
+    },
+    sleep: async () => {},
+    waitForSignal: async (signal: string) => signal,
+    receive: async (_name: string, topic: string) => increment(received, topic),
+    call: async (_name: string, { data }: { data: boolean }) => (data ? Promise.reject(new Error()) : "child"),
+  };
+  return methods as unknown as Methods;
+}
+
+test("generated processors agree with plain JavaScript", { concurrency: 8 }, async (t) => {
+  const check = (seed: number) =>
+    t.test(`seed ${seed}`, async (t) => {
+      const { program, signals, topics } = generate(seed);
+      const { queue, queueName, work } = setup(t);
+      const world = new World();
+      const pick = seeded(seed + 1000);
+      let crashes = 0;
+
+      function startWorker(): void {
+        let isDead = false;
+        const worker: Worker = work(async (job) => {
+          if (job.name === "child") return job.data ? Promise.reject(new UnrecoverableError("no")) : "child";
+          async function disturb(point: string, canSuspend: boolean): Promise<void> {
+            if (!isDead && crashes < 2 && pick(25) === 0) {
+              crashes++;
+              isDead = true;
+              for (const name of world.unfinished) increment(world.interrupted, name);
+              worker.close(true).then(startWorker);
+            }
+            if (isDead) await new Promise(() => {});
+            if (canSuspend && Number(point.replace(/\D/g, "")) % 5 === seed % 5) await job.sleep(point, 1);
+          }
+          return program({ job, queueName, world, disturb }, "").catch(describe);
+        });
+      }
+
+      const job = await queue.add(
+        "job",
+        {},
+        { attempts: MAX_TRIES, backoff: 1, lockDuration: 2000, maxStalledCount: 100 },
+      );
+      startWorker();
+      const sent = new Map<string, number>();
+      await until(async () => {
+        const sending = [
+          ...signals.filter(() => pick(2)).map((signal) => job.sendSignal(signal, signal)),
+          ...[...topics]
+            .filter((topic) => (sent.get(topic) ?? 0) < 12)
+            .map((topic) => job.sendMessage(topic, increment(sent, topic))),
+        ];
+        await Promise.allSettled(sending);
+        return job.isCompleted();
+      });
+      const result = await job.waitUntilFinished();
+
+      const expected = new World();
+      const steps: Promise<unknown>[] = [];
+      const context = {
+        job: plainJob(steps),
+        queueName,
+        world: expected,
+        winners: world.paths,
+        disturb: async () => {},
+      };
+      assert.deepEqual(result, await program(context, "").catch(describe));
+      await Promise.allSettled(steps);
+      assert.deepEqual(world.paths, expected.paths);
+      for (const name of new Set([...world.tries.keys(), ...expected.tries.keys()])) {
+        const repeats = (world.tries.get(name) ?? 0) - (expected.tries.get(name) ?? 0);
+        assert.ok(repeats >= 0 && repeats <= (world.interrupted.get(name) ?? 0), `${name} ran ${repeats} more times`);
+      }
+    });
+  await Promise.all(range(RUNS).map(check));
+});

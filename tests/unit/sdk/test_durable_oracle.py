@@ -1,0 +1,169 @@
+"""A durable handler does what it would do if it ran once, in one process that never crashed.
+
+Each generated handler runs as plain Python, and again as a job that is suspended and crashed at random points. Set
+ANVILMQ_ORACLE_RUNS to change the number of handlers.
+"""
+
+import asyncio
+import os
+import random
+from collections import Counter
+
+import pytest
+
+from anvilmq import Anvil, Fail, Job, errors, fixed, testing
+from tests.support import handler_programs as programs
+from tests.support.rules import rule
+
+RUNS = int(os.environ.get("ANVILMQ_ORACLE_RUNS", "30"))
+MAX_CRASHES = 3
+
+
+async def run_plain(program, winners):
+    async def call(job, name, fails):
+        world.effects.append((name, name))
+        if fails:
+            raise errors.JobFailed(name, job_id="", finish_reason="", attempts=0, error_message=name)
+        return name.upper()
+
+    async def disturb(point, *, can_suspend):
+        pass
+
+    world, others = programs.World(), asyncio.all_tasks()
+    try:
+        outcome = await programs.Interpreter(programs.PlainJob(winners), world, call, disturb).run(program)
+    except Exception as error:  # noqa: BLE001
+        outcome = type(error).__name__
+    await asyncio.gather(*asyncio.all_tasks() - others, return_exceptions=True)
+    return outcome, world
+
+
+def finish(coroutine):
+    """Run a coroutine that never suspends."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        return end.value
+    raise AssertionError("the coroutine suspended")
+
+
+class SyncJob:
+    """Lets the interpreter use the blocking methods of a job."""
+
+    def __init__(self, job):
+        self._job = job
+
+    async def step(self, name, fn):
+        return self._job.step_sync(name, lambda: finish(fn()))
+
+    def __getattr__(self, method):
+        async def call(*arguments):
+            return getattr(self._job, f"{method}_sync")(*arguments)
+
+        return call
+
+
+class DurableRun:
+    """Runs a program as a job, and plays the senders of its signals and messages."""
+
+    def __init__(self, program, seed, *, is_async):
+        self.world = programs.World()
+        self._program, self._seed, self._rng = program, seed, random.Random(seed)
+        self._crashes, self._sent = 0, Counter()
+        self._app, self._loop = Anvil(), asyncio.get_running_loop()
+        options = {"queue": "q", "max_attempts": programs.MAX_TRIES, "max_stalled": 100, "lease": "1s"}
+        backoff = fixed(self._rng.choice(["0", "1s"]))
+
+        async def child(job: Job, arguments: tuple[str, bool]) -> str:
+            name, fails = arguments
+            self.world.effects.append((name, name))
+            self.world.interrupted[name] += job.starts > 1
+            if fails:
+                raise Fail(name)
+            return name.upper()
+
+        async def in_loop(job: Job, _: None) -> list:
+            return await self._interpret(job, job)
+
+        def in_thread(job: Job, _: None) -> list:
+            return finish(self._interpret(job, SyncJob(job)))
+
+        self._child = self._app.job(**options)(child)
+        self._handler = self._app.job(**options, backoff=backoff)(in_loop if is_async else in_thread)
+
+    async def outcome(self):
+        async with testing.env(self._app, seed=self._seed) as self._env:
+            handle = await self._handler.add(None)
+            for _ in range(500):
+                await self._env.advance(self._rng.choice(["500ms", "2s"]))
+                if await handle.state() in ("completed", "failed"):
+                    break
+                await self._answer(handle)
+            else:
+                return f"stuck: {await handle.why()}"
+            try:
+                return await handle.result()
+            except errors.JobFailed as error:
+                return error.error_type.rpartition(".")[2]
+
+    async def _answer(self, handle):
+        why = await handle.why()
+        for wait in why.checkpoints if why else ():
+            if wait.kind == "message_wait":
+                for _ in range(self._rng.randint(0, 2)):
+                    self._sent[wait.signal] += 1
+                    await handle.send(wait.signal, self._sent[wait.signal])
+            elif wait.signal and self._rng.random() < 0.7:
+                request = wait.signal.replace("reply ", "request ")
+                if request == wait.signal or request in self.world.tries():
+                    await handle.signal(wait.signal, f"value of {wait.signal}")
+
+    async def _interpret(self, job, methods):
+        async def call(_, name, fails):
+            return await methods.call(name, self._child.spec((name, fails)))
+
+        async def disturb(point, *, can_suspend):
+            if can_suspend and random.Random(f"{self._seed} {point}").random() < 0.15:
+                await methods.sleep(f"before {point}", "1ms")
+            if self._crashes < MAX_CRASHES and not job.cancelled and self._rng.random() < 0.04:
+                self._crashes += 1
+                if methods is job:
+                    asyncio.ensure_future(self._crash())  # noqa: RUF006
+                    await asyncio.Event().wait()
+                asyncio.run_coroutine_threadsafe(self._crash(), self._loop).result()
+                job.check()
+
+        return await programs.Interpreter(methods, self.world, call, disturb).run(self._program)
+
+    async def _crash(self):
+        self.world.interrupted.update(self.world.unfinished)
+        await self._env._crash_now()
+
+
+async def disagreement(seed, *, is_async):
+    """Return how a generated handler's durable run differs from its plain run, or None."""
+    program = programs.Generator(random.Random(seed), concurrent=is_async).block()
+    durable = DurableRun(program, seed, is_async=is_async)
+    outcome, world = await durable.outcome(), durable.world
+    expected_outcome, expected = await run_plain(program, world.paths)
+    repeats = world.tries() - expected.tries() - world.interrupted
+    for subject, actual, wanted in [
+        ("paths", world.paths, expected.paths),
+        ("outcome", outcome, expected_outcome),
+        ("missing side effects", expected.tries() - world.tries(), {}),
+        ("repeated side effects", repeats, {}),
+        ("order of side effects", world.order(), expected.order()),
+    ]:
+        if actual != wanted:
+            return f"seed {seed}: {subject}: {actual} instead of {wanted} in {program}"
+    return None
+
+
+@rule("10.7")
+@rule("10.8")
+@rule("10.9")
+@pytest.mark.timeout(120 + RUNS)
+@pytest.mark.parametrize("is_async", [True, False])
+async def test_generated_handlers_agree_with_plain_python(is_async):
+    results = [await disagreement(seed, is_async=is_async) for seed in range(RUNS if is_async else RUNS // 3)]
+    assert list(filter(None, results)) == []
