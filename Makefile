@@ -82,7 +82,7 @@ e2e-postgres: $(STAMP) ## Test on PostgreSQL 18 (installed with micromamba if it
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.pgbouncer
 	@ANVILMQ_TEST_DATABASES=postgres ANVILMQ_MODEL_RUNS=$${ANVILMQ_MODEL_RUNS:-16} \
-		$(PYTEST) tests/e2e/postgres tests/unit/conformance tests/compatibility/test_data.py $(ARGS)
+		$(PYTEST) tests/e2e/postgres tests/e2e/processes/test_message_kills.py tests/unit/conformance tests/compatibility/test_data.py $(ARGS)
 
 .PHONY: postgres-versions
 postgres-versions: ## Run e2e-postgres on PostgreSQL 16 and 17 (CI tests 18)
@@ -101,6 +101,14 @@ failovers: ## Kill, freeze or isolate the leader of three replicas 100 times (ne
 .PHONY: kill-groups kill-workflows
 kill-workflows: $(STAMP) ## Check saved steps and signals across 300 kills of the broker and workers
 	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/test_durable_kills.py $(ARGS)
+
+.PHONY: kill-messages
+kill-messages: $(STAMP) ## Check messages across 300 kills (ANVILMQ_TEST_DATABASES=postgres for PostgreSQL)
+	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/test_message_kills.py $(ARGS)
+
+.PHONY: durable-oracle
+durable-oracle: $(STAMP) ## Compare 1,000 generated durable handlers with plain Python (make test compares 30)
+	@ANVILMQ_ORACLE_RUNS=1000 $(BIN)/pytest tests/unit/sdk/test_durable_oracle.py $(ARGS)
 
 kill-groups: $(STAMP) ## Check group order and limits across 300 kills of the engine
 	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/test_group_kills.py $(ARGS)
