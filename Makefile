@@ -106,6 +106,11 @@ kill-workflows: $(STAMP) ## Check saved steps and signals across 300 kills of th
 kill-messages: $(STAMP) ## Check messages across 300 kills (ANVILMQ_TEST_DATABASES=postgres for PostgreSQL)
 	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/test_message_kills.py $(ARGS)
 
+.PHONY: compare-dbos
+compare-dbos: $(STAMP) ## Run the same workflows on DBOS and on AnvilMQ across a killed worker
+	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
+	@$(BIN)/pytest tests/e2e/dbos $(ARGS)
+
 .PHONY: durable-oracle
 durable-oracle: $(STAMP) ## Compare 1,000 generated durable handlers with plain Python (make test compares 30)
 	@ANVILMQ_ORACLE_RUNS=1000 $(BIN)/pytest tests/unit/sdk/test_durable_oracle.py $(ARGS)

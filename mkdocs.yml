@@ -104,6 +104,7 @@ nav:
       - reference/metrics.md
       - reference/errors.md
       - reference/limits.md
+      - reference/durable-handlers.md
       - reference/semantics.md
       - reference/glossary.md
   - Contributing:

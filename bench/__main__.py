@@ -23,6 +23,7 @@ _BENCHMARKS = [
     "backlog",
     "flows",
     "workflows",
+    "calls",
     "bulk_retry",
     "long_calls",
     "scheduler_burst",

@@ -289,10 +289,10 @@ class Replay:
     def _poke(self) -> None:
         """Decide again once the loop is quiet. A change in a thread is found by polling instead."""
         if self.is_deciding and self._loop is not None and asyncio._get_running_loop() is self._loop:  # noqa: SLF001
-            self._quiet = 0
-            if isinstance(self._next_check, asyncio.TimerHandle):
+            if self._next_check is not None and self._quiet >= _QUIET_ITERATIONS:  # The next check is a poll.
                 self._next_check.cancel()
                 self._next_check = None
+            self._quiet = 0
             self._next_check = self._next_check or self._loop.call_soon(self._check, self._loop)
 
     def _check(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -301,8 +301,8 @@ class Replay:
         if self._quiet < _QUIET_ITERATIONS:
             self._next_check = loop.call_soon(self._check, loop)
         elif self.is_deciding:
-            self._decide(loop)
             self._next_check = loop.call_later(_POLL_S, self._check, loop)
+            self._decide(loop)
 
     def _decide(self, loop: asyncio.AbstractEventLoop) -> None:
         """Let the next branch continue, or end the run if none can."""

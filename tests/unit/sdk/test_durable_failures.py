@@ -223,8 +223,8 @@ async def test_manual_retry_discards_only_the_failure_that_ended_the_job(app, ef
 
 
 @rule("10.6")
-@pytest.mark.parametrize("in_bulk", [False, True])
-async def test_manual_retry_also_retries_the_calls_that_made_the_job_fail(app, effects, in_bulk):
+@pytest.mark.parametrize("target", ["job", "queue", "flow"])
+async def test_manual_retry_also_retries_the_calls_that_made_the_job_fail(app, effects, target):
     @app.job(queue="printers")
     async def printer(job: Job, name: str) -> str:
         await job.step("print", failing(effects, name, Fail("jammed"), times=1))
@@ -247,7 +247,9 @@ async def test_manual_retry_also_retries_the_calls_that_made_the_job_fail(app, e
         with pytest.raises(errors.JobFailed, match="jammed") as caught:
             await handle.result()
         assert caught.value.attempts == 1
-        await (app.queue("q").retry_jobs() if in_bulk else handle.retry())
+        await {"job": handle.retry, "queue": app.queue("q").retry_jobs, "flow": app.flow(work, handle.id).retry}[
+            target
+        ]()
         assert await handle.result() == [None, "label"]
         assert len(await env.jobs(state="failed")) == 1
     assert effects == ["gift", "label", "label"]

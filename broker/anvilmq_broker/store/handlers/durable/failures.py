@@ -52,6 +52,19 @@ def failed_calls(tx: Transaction, jobs: Sequence[Job], allowed: list[str] | None
     return [found[number] for number in sorted(found.keys() - given, reverse=True)]
 
 
+def without_handled_calls(tx: Transaction, jobs: Sequence[Job], nodes: Sequence[Job]) -> list[Job]:
+    """Leave out the calls whose failure a handler among the nodes has caught, and their descendants.
+
+    The handler has taken another path, so a retry of its whole flow must not carry out that work after all.
+    """
+    stored = checkpoint_rows.load(tx.db, [node.number for node in nodes if node.durable], steps=False).values()
+    calls = (call for calls in stored for call in calls if call.status is Status.FAILED and not call.details.ended_job)
+    handled = {call.child.number for call in calls if call.child}
+    tops = [job for job in jobs if job.number in handled]
+    handled.update(node.number for top in tops if top.flow for node in subtrees.descendants(tx, top))
+    return [job for job in jobs if job.number not in handled]
+
+
 def later_steps(tx: Transaction, job: Job) -> tuple[str, ...]:
     """Return the steps and calls that began after the outcomes that a manual retry discards."""
     stored = checkpoint_rows.load(tx.db, [job.number])[job.number] if job.durable else []

@@ -82,6 +82,7 @@ def retry_in_graph(tx: Transaction, reset: Reset | Rejection, **options: bool) -
             tx.db.run("delete_checkpoints", job.number)
     # Deleting children changes their parents.
     jobs = tx.load_many([job.number for job in reset.jobs]) if reset.removed else reset.jobs
+    jobs = failures.without_handled_calls(tx, jobs, jobs)
     effects += retry_all(tx, jobs[::-1], reset.restarted, None, **options)[1]
     tx.staged.graph_nodes.update(job.number for job in jobs if job.level <= 2)
     return len(jobs), effects
@@ -99,6 +100,7 @@ def retry_flow(tx: Transaction, command: RetryFlow) -> Applied:
         result = retry_in_graph(tx, reset, reset_attempts=command.reset_attempts)
         return Applied(result, []) if isinstance(result, Rejection) else Applied(RetriedFlow(result[0]), result[1])
     failed = [job for job in reversed(nodes) if job.state in (State.FAILED, State.CANCELLED)]
+    failed = failures.without_handled_calls(tx, failed, nodes)
     rejection = queue_scope.check(nodes, command.allowed) or _check_keys(tx, failed)
     if rejection is not None:
         return Applied(rejection, [])

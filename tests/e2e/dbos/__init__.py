@@ -1,0 +1,1 @@
+"""Runs the same workflows on DBOS and on AnvilMQ."""
