@@ -42,7 +42,9 @@ SELECT
     c.job_id, c.at_ms, c.position, c.kind, c.name, c.status, c.due_at, c.value, c.content_type, c.signal, c.details,
     k.id, k.created_ms, k.finished_at
 FROM rows CROSS JOIN LATERAL (
-    SELECT s.* FROM checkpoints AS s WHERE s.job_id = :job_id AND s.kind = :kind AND s.name = :name OFFSET 0
+    SELECT s.job_id, s.at_ms, s.position, s.kind, s.name, s.status, s.due_at, s.value, s.content_type, s.signal, s.details,
+        s.child_id
+    FROM checkpoints AS s WHERE s.job_id = :job_id AND s.kind = :kind AND s.name = :name OFFSET 0
 ) AS c LEFT JOIN jobs AS k ON k.id = c.child_id;
 
 -- name: get_checkpoints
@@ -53,5 +55,7 @@ SELECT
     c.job_id, c.at_ms, c.position, c.kind, c.name, c.status, c.due_at, c.value, c.content_type, c.signal, c.details,
     k.id, k.created_ms, k.finished_at
 FROM rows CROSS JOIN LATERAL (
-    SELECT s.* FROM checkpoints AS s WHERE s.job_id = :job_id AND s.kind >= :first_kind OFFSET 0
+    SELECT s.job_id, s.at_ms, s.position, s.kind, s.name, s.status, s.due_at, s.value, s.content_type, s.signal, s.details,
+        s.child_id
+    FROM checkpoints AS s WHERE s.job_id = :job_id AND s.kind >= :first_kind OFFSET 0
 ) AS c LEFT JOIN jobs AS k ON k.id = c.child_id;
