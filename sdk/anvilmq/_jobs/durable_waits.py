@@ -168,7 +168,9 @@ def _set_aside(run: Run, sequence: int, problem: errors.PayloadInvalid) -> Routi
     error = types.JobError(type="PayloadInvalid", message=str(problem))
     with run.replay.running(is_work=False):
         yield from run.save(wire.StepResult(kind=sent.kind, name=sent.name, sequence=sequence, error=error))
-    run.warn(f"{problem}. It was set aside, and the job is still waiting. Send it again with a valid value.")
+    run.warn(
+        f"{problem.message} (at {problem.path}). It was set aside, and the job is still waiting. Send it again with a valid value."
+    )
 
 
 def _subject(sent: types.Checkpoint) -> str:

@@ -53,7 +53,7 @@ async def test_timeline_marks_the_failed_step_and_offers_a_message_instead_of_pr
 
     page = await site.http.get(f"/jobs/{job_id}")
     text = text_of(page)
-    assert all(part in text for part in ("charge step try 1 Failed 250", "Declined: <b>no funds", "Send message"))
+    assert all(part in text for part in ("charge step, try 1 Failed 250", "Declined: <b>no funds", "Send message"))
     assert not any(part in text for part in ("Promote", "Attempt 1", "Send signal"))
     assert "<b>no funds" not in page.text
     assert 'name="message_id"' in (await site.http.post(f"/edit/message?id={job_id}&signal=card")).text
