@@ -7,10 +7,12 @@ uv=${UV:-uv}
 export VIRTUAL_ENV=$PWD/build/lowest
 
 "$uv" venv --quiet --clear --python .venv/bin/python "$VIRTUAL_ENV"
-"$uv" pip compile --quiet pyproject.toml --all-extras --resolution lowest-direct --output-file "$VIRTUAL_ENV/pins.txt"
+# Old versions of Typer lose the help text of arguments with a newer Click.
+"$uv" pip compile --quiet pyproject.toml --all-extras --resolution lowest-direct --constraints <(echo "click<8.2") \
+    --output-file "$VIRTUAL_ENV/pins.txt"
 "$uv" pip install --quiet --reinstall-package anvilmq . --requirement "$VIRTUAL_ENV/pins.txt" \
     --requirement <("$uv" pip freeze --quiet --python .venv | grep -E '^(pytest|hypothesis|kmock|cronsim|pydantic|httpx)') \
-    fastapi flask opentelemetry-sdk "click<8.2"  # Old versions of Typer lose the help of arguments with a newer Click.
+    fastapi flask opentelemetry-sdk
 
 # `make test` runs every page of the manual. These are the pages that use further dependencies.
 pages="first-job or back-up or django or outbox or secure or test-your or tracing or web-servers"

@@ -8,7 +8,7 @@ idempotency key, so sending it twice adds it once. Every relay sends the rows of
 first one that the broker rejects, so no row can overtake an earlier one.
 
 A row's `retry_at_ms` is 0 until it is postponed. New rows and postponed rows are fetched separately, so rejected rows
-never stand in front of healthy ones.
+never delay healthy ones.
 """
 
 from __future__ import annotations
@@ -28,8 +28,10 @@ from google.protobuf.message import DecodeError
 from anvilmq import bulk, durations, errors
 from anvilmq._jobs.specs import Spec, enqueuing
 from anvilmq._producer.bulks import BATCH_TIMEOUT_S
+from anvilmq._producer.client import Client
 from anvilmq._producer.entries import EncodedJob
 from anvilmq._producer.protocols import App
+from anvilmq._transport.clock import SystemClock
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.durations import Duration
 from anvilmq.jobs import ForeignJob
@@ -125,8 +127,19 @@ def encode(spec: Spec[Any]) -> dict[str, Any]:
     for relay in getattr(spec.ref.app, "relays", ()):
         relay._expect_relay()  # noqa: SLF001
     lane = hashlib.sha256(f"{job.queue}/{job.group_id}".encode() if job.group_id else uuid.uuid4().bytes).hexdigest()
-    stamp = _STAMP.pack(_STAMP_TAG, spec.ref.app.client.clock.now_ms())
+    stamp = _STAMP.pack(_STAMP_TAG, current_ms(spec.ref.app))
     return {"queue": job.queue, "name": job.name, "lane": lane, "job": stamp + job.SerializeToString()}
+
+
+def current_ms(app: App) -> int:
+    client = _test_client(app)
+    return (client.clock if client else SystemClock()).now_ms()
+
+
+def _test_client(app: App) -> Client | None:
+    """Return the test environment's client. A producer that only writes rows needs no connection settings."""
+    client: Client | None = getattr(app, "_client", None)
+    return client if client is not None and client.outlives_app else None
 
 
 def decode(row: Row) -> types_pb2.JobSpec | None:
@@ -347,7 +360,7 @@ class Relay:
 
     def _expect_relay(self) -> None:
         """Check from a producer that some relay takes its rows, because a pool that has scaled to zero has none."""
-        if (self._watcher is None or not self._watcher.is_alive()) and not self._app.client.outlives_app:
+        if (self._watcher is None or not self._watcher.is_alive()) and not _test_client(self._app):
             self._watcher = threading.Thread(target=self._watch, name="anvilmq-outbox-check", daemon=True)
             self._watcher.start()
 
@@ -362,7 +375,7 @@ class Relay:
                     self._table.disconnect()
                 if not rows:
                     return
-                if self._app.client.clock.now_ms() - _written_at_ms(rows[0]) >= UNRELAYED_AFTER_S * 1_000:
+                if current_ms(self._app) - _written_at_ms(rows[0]) >= UNRELAYED_AFTER_S * 1_000:
                     _log.error(
                         "outbox_not_relayed: row %d for queue %r has waited for over %g s. Check that the broker is up, and"
                         " that a worker or `anvilmq outbox relay` is running.",

@@ -332,9 +332,9 @@ class Env:
             # Poll too, because a handler can start waiting for the test instead of finishing.
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._ended.wait(), _POLL_S)
+            await self._run_ready_callbacks()
             if self._ended.is_set():
                 give_up_at = self._loop.time() + waits.timeout_s
-            await self._run_ready_callbacks()
 
     async def _run_ready_callbacks(self) -> None:
         """Yield to the event loop until it has no ready callbacks."""

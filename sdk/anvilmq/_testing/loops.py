@@ -134,7 +134,7 @@ class BlockingEnvIo(EnvIo):
                     return
                 threads, attempt = self._held.popleft()
             threads.run_here(attempt)
-            self.overran |= future.done()
+            self.overran |= not call.waiting_for_jobs
 
 
 class _BlockingReply(Reply[T]):

@@ -27,6 +27,7 @@ from anvilmq.contrib import django_outbox
 from anvilmq.contrib.django import TASKS_PACKAGE
 from anvilmq.job_info import JobInfo
 from anvilmq.jobs import ANY_NAME, JobDef
+from anvilmq.outbox import current_ms
 
 __all__ = ["AnvilBackend"]
 
@@ -75,6 +76,7 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         self._app: Anvil = import_string(path)
         outbox = self._job_options.pop("outbox", False)
         self._database: str | None = DEFAULT_DB_ALIAS if outbox is True else outbox or None
+        self._on_final_failure = self._job_options.get("on_final_failure")
         self._job_options["on_final_failure"] = self._announce_failure
         if self._database:
             if not apps.is_installed(django_outbox.__name__):
@@ -108,7 +110,7 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         )
         priority = _MAX_PRIORITY - int(task.priority)  # Django runs higher numbers first, and AnvilMQ lower ones.
         if self._database:
-            task_id = f"task-{self._app.client.clock.now_ms():013}-{uuid.uuid4().hex}"
+            task_id = f"task-{current_ms(self._app):013}-{uuid.uuid4().hex}"
             spec = definition.spec(arguments, custom_id=task_id, priority=priority, run_at=run_at)
             django_outbox._add_with_key(spec, task_id, self._database)  # noqa: SLF001
         else:
@@ -207,12 +209,15 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
             self._finish(result, "SUCCESSFUL", _return_value=value)
         return value
 
-    def _announce_failure(self, job: Job, arguments: _Arguments, error: BaseException) -> None:
-        if (task := self._load(job.queue, job.name)) is not None:
+    def _announce_failure(self, job: Job, arguments: _Arguments | None, error: BaseException) -> object:
+        if arguments is not None and (task := self._load(job.queue, job.name)) is not None:
             described = error_reports.describe(error)
-            self._finish(
-                self._running(task, job, arguments), "FAILED", errors=[_task_error(described.type, described.stack)]
-            )
+            try:
+                raise error
+            except BaseException:  # noqa: BLE001 - Django's own receiver logs the exception that is being handled
+                failure = _task_error(described.type, described.stack)
+                self._finish(self._running(task, job, arguments), "FAILED", errors=[failure])
+        return self._on_final_failure and self._on_final_failure(job, arguments, error)
 
     def _running(self, task: Any, job: Job, arguments: _Arguments) -> Any:
         elapsed_s = self._app.client.clock.monotonic() - job._attempt.started_at  # noqa: SLF001

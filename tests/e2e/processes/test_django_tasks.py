@@ -130,6 +130,7 @@ class Tests(TestCase):
     def test_every_ending_has_an_importable_error_and_one_signal(self):
         finished = []
         def receive(task_result, **_):
+            assert sys.exception() is not None
             finished.append((task_result.id, task_result.status, task_result.errors[0].exception_class))
         signals.task_finished.connect(receive)
         expected = {"exit": SystemExit, "local": Exception, "fail": anvilmq.Fail, "hang": TimeoutError}

@@ -94,6 +94,26 @@ def test_handler_that_never_returns_reaches_its_timeout(anvil, monkeypatch, capl
     assert "handler_outlasted_wait" in caplog.text
 
 
+def test_jobs_behind_a_slow_handler_run_although_the_call_is_still_ending(monkeypatch):
+    shop, gave_up = Anvil("unused.invalid:1"), threading.Event()
+    slow = shop.job(queue="mail", name="slow")(lambda: gave_up.wait())
+    settle = testing.Env._run_ready_callbacks
+
+    async def settle_slowly(env):
+        if handles and not env._gate._holders and not gave_up.is_set():
+            gave_up.set()
+            await asyncio.sleep(0.2)
+        await settle(env)
+
+    handles = []
+    monkeypatch.setattr(handler_waits, "HANDLER_WAIT_S", 0.1)
+    monkeypatch.setattr(testing.Env, "_run_ready_callbacks", settle_slowly)
+    with testing.env_sync(shop, concurrency=1) as env:
+        handles += [slow.add_sync() for _ in range(2)]
+        env.run_until_idle()
+        assert [handle.state_sync() for handle in handles] == ["completed"] * 2
+
+
 def test_waiting_for_a_job_that_is_not_due_raises(anvil, monkeypatch):
     monkeypatch.setattr(testing, "REAL_WAIT_S", 0.05)
     with pytest.raises(RuntimeError, match="test clock is frozen"):

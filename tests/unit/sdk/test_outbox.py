@@ -178,7 +178,7 @@ def test_metrics_report_the_size_and_the_oldest_row(engine, relay, anvil):
 @pytest.mark.parametrize("is_taken", [False, True])
 def test_producer_reports_a_row_that_no_relay_takes(engine, monkeypatch, caplog, is_taken):
     monkeypatch.setattr(relaying, "UNRELAYED_AFTER_S", 0.01)
-    with Anvil("unused.invalid:1") as producer:
+    with Anvil("a producer needs no valid URL") as producer:
         job = producer.ref("orders", "ship")
         commit(engine, *[outbox.insert(job, 1)] * (not is_taken))
         relay = outbox.add_relay(producer, engine)
