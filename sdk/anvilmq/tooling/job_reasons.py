@@ -13,11 +13,9 @@ from anvilmq_proto.v1 import types_pb2 as types
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
-    from anvilmq_proto.v1.queue_service_pb2 import Queue
 
 LOOKUP_TIMEOUT_S: Final = 1.0
 """The lookup is brief because the caller's own timeout has already expired."""
-_MIN_FAILED_ATTEMPTS: Final = 5
 _MAX_LISTED_WAITS: Final = 3
 
 
@@ -40,13 +38,6 @@ def explain_state(job: types.Job, now_ms: int) -> str:
         text = f": {job.finish_message}" if job.finish_message else ""
         return f"{state} {time_text.short(now_ms - job.finished_at_ms)} ago{because}{text}"
     return f"{state}: {explain_wait(job, now_ms)}"
-
-
-def is_failing(queue: Queue) -> bool:
-    """Return whether at least half of a queue's recent attempts failed, or its jobs are retrying and none completes."""
-    recent = queue.recent
-    has_failures = queue.retrying_count or recent.failed_attempts >= _MIN_FAILED_ATTEMPTS
-    return bool(has_failures and recent.failed_attempts >= recent.completed)
 
 
 def explain_wait(job: types.Job, now_ms: int) -> str:

@@ -49,6 +49,17 @@ tests:
     - {labels: '{alertname="AnvilMQAttemptsFailing", namespace="outage"}', value: 1}
     - {labels: '{alertname="AnvilMQJobsFailed", namespace="flaky"}', value: 1}
 
+- name: a halted group alerts, and a paused one does not
+  interval: 1m
+  input_series:
+  - {series: 'anvilmq_groups{namespace="halted", queue="q", state="halted"}', values: 1x10}
+  - {series: 'anvilmq_groups{namespace="paused", queue="q", state="paused"}', values: 1x10}
+  promql_expr_test:
+  - eval_time: 6m
+    expr: *firing
+    exp_samples:
+    - {labels: '{alertname="AnvilMQGroupHalted", namespace="halted"}', value: 1}
+
 - name: a nearly full gateway and an invalid file alert
   interval: 1m
   input_series:

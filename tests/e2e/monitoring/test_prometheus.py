@@ -9,11 +9,17 @@ from string import Template
 import pytest
 import yaml
 
+from anvilmq._transport.channel import Channel
+from anvilmq._transport.settings import Settings
+from anvilmq.admin import Admin
 from anvilmq_operator.render import names
+from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
 from tests.e2e.cli.commands import Commands
 from tests.e2e.kubernetes.waiting import wait_until
 from tests.support import prometheus
 from tests.support.broker_process import BrokerProcess
+from tests.support.sample_shop import Shop
+from tests.support.situations import SITUATIONS
 from tools.cluster import chart
 from tools.cluster.commands import run
 
@@ -27,6 +33,7 @@ RELOADED_FILES_ONLY = {"anvilmq_file_reload_failed"}
 """The tests in tests/e2e/failover check these metrics."""
 RELAYS_ONLY = {"anvilmq_outbox_rows", "anvilmq_outbox_oldest_row_age_seconds"}
 """tests/e2e/processes/test_outbox_relay.py checks these metrics."""
+GROUPS_ONLY = {'anvilmq_groups{state="halted"}'}
 SCHEDULER = """
 apiVersion: anvilmq.io/v1alpha1
 kind: JobScheduler
@@ -99,6 +106,27 @@ def test_no_worker_alert_fires_until_a_worker_connects(broker, query, tmp_path):
         wait_until(lambda: not query(alert), "the alert is resolved")
 
 
+async def test_alerts_fire_in_exactly_the_unhealthy_situations(broker, query):
+    def alerts():
+        # A pending alert counts, so that the test need not wait for each rule's duration.
+        labels = [sample["metric"] for sample in query("ALERTS")]
+        return {(one.get("queue") or one.get("scheduler"), one["alertname"].removeprefix("AnvilMQ")) for one in labels}
+
+    channel = Channel(Settings(broker.url))
+    shop = Shop(Admin(channel, timeout_s=60))
+    for situation in SITUATIONS:
+        await situation.create(shop)
+        # The counters of a queue start at zero when it has its first job.
+        await shop.admin.cancel_job(CancelJobRequest(job_id=await shop.add(situation.name)))
+    wait_until(lambda: len(query('anvilmq_attempts_total{outcome="failed"}')) == len(SITUATIONS), "a first scrape")
+    for situation in SITUATIONS:
+        await situation.arrange(shop, situation.name)
+    await channel.close()
+    expected = {(situation.name, alert) for situation in SITUATIONS for alert in situation.alerts}
+    wait_until(lambda: expected <= alerts(), "the alerts are raised")
+    assert {(name, alert) for name, alert in alerts() if name} == expected
+
+
 def test_every_dashboard_query_and_alert_input_returns_data(broker, query, manifests, tmp_path):
     dashboard = json.loads(manifests[DASHBOARD]["data"]["anvilmq.json"])
     expressions = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())]
@@ -113,6 +141,7 @@ def test_every_dashboard_query_and_alert_input_returns_data(broker, query, manif
             - RELAYS_ONLY
             - POSTGRES_ONLY
             - RELOADED_FILES_ONLY
+            - GROUPS_ONLY
         )
 
     commands = Commands(broker.url, tmp_path)

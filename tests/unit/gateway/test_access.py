@@ -162,7 +162,7 @@ async def populated(harness, method):
     """Create the flow, receipt, template, scheduler and worker that the requests in IN_QUEUE_Q refer to."""
     if "Redrive" in method:
         await harness.admin.call("UpdateQueue", queue="q", config={"dead_letter_job": "report"})
-        await harness.admin.settle(*await harness.admin.start_jobs(), "FAIL", non_retryable=True)
+        await harness.settle(*await harness.start_jobs(), "FAIL", non_retryable=True)
     await harness.admin.call("AddFlow", root=node(node(), job=spec(idempotency_key="k")))
     for name in ("FlowTemplateService/UpsertFlowTemplate", "SchedulerService/UpsertScheduler"):
         await harness.admin.call(name, IN_QUEUE_Q[name])

@@ -52,6 +52,13 @@ spec:
       annotations:
         summary: Jobs in queue {{ $queue }} in {{ $namespace }} are waiting too long.
         description: Add workers, or check the limits with `kubectl anvilmq -n {{ $namespace }} queue get {{ $queue }}`.
+    - alert: AnvilMQGroupHalted
+      expr: anvilmq_groups{state="halted"} > 0
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: A failed job has halted a group of queue {{ $queue }} in {{ $namespace }}.
+        description: Run `kubectl anvilmq -n {{ $namespace }} group list {{ $queue }} --blocked`, and retry the job or resume the group.
     - alert: AnvilMQAttemptsFailing
       expr: |
         sum by (namespace, queue) (increase(anvilmq_attempts_total{outcome=~"failed|timed_out|stalled"}[10m])) >= 5

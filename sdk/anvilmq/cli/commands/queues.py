@@ -26,7 +26,7 @@ async def list_queues(cli: Cli, *, prefix: NamePrefix = None, **flags: Unpack[Pa
     from anvilmq.cli.output import queue_views
     from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest
 
-    request = ListQueuesRequest(name_prefix=prefix)
+    request = ListQueuesRequest(name_prefix=prefix, count_due_as_waiting=True)
     async with cli.admin() as admin:
         listing = cli.printer.listing(queue_views.queues(cli.now_ms()))
         await paging.print_pages(listing, flags, admin.list_queues, request, lambda page: page.queues)
@@ -203,7 +203,7 @@ async def limit_for(
 async def _fetch(admin: Admin, name: str) -> Queue:
     from anvilmq_proto.v1.queue_service_pb2 import GetQueueRequest
 
-    return (await admin.get_queue(GetQueueRequest(queue=name))).queue
+    return (await admin.get_queue(GetQueueRequest(queue=name, count_due_as_waiting=True))).queue
 
 
 def _print(cli: Cli, queue: Queue) -> None:

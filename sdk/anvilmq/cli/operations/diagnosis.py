@@ -18,7 +18,7 @@ from anvilmq.cli import exits
 from anvilmq.cli.context import Cli, PoolReport
 from anvilmq.cli.operations.paging import pages
 from anvilmq.cli.output.messages import describe_error
-from anvilmq.tooling import job_reasons, time_text
+from anvilmq.tooling import health, time_text
 from anvilmq_proto.v1 import system_service_pb2 as system
 from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest
@@ -29,6 +29,24 @@ _MAX_NAMES: Final = 5
 _NOT_READY_REMEDY: Final = (
     "The broker has no active engine. Fetch /statusz from its HTTP port (9090 by default) to see the cause."
 )
+_QUEUE_CHECKS: Final[dict[health.QueueCondition, tuple[str, str, str, str]]] = {
+    "no_worker": (
+        "workers",
+        "no queue is missing a worker",
+        "ready jobs but no worker",
+        "Check the queue names, or start a worker with `anvilmq worker run`.",
+    ),
+    "failing": (
+        "attempts",
+        "no queue is failing",
+        "most attempts are failing",
+        "Run `anvilmq job errors` to see the errors.",
+    ),
+    "group_halted": ("groups", "", "a failed job has halted a group", "Run `anvilmq group list QUEUE --blocked`."),
+    "paused": ("pauses", "", "paused", "Run `anvilmq queue resume QUEUE` when the queue may continue."),
+    "backlog": ("backlog", "", "jobs have waited for over five minutes", "Add workers, or raise the queue's limits."),
+}
+"""For each condition, the name of the check, its text without and with the condition, and the remedy."""
 
 
 class Finding(msgspec.Struct, frozen=True):
@@ -110,19 +128,20 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
         yield Finding("clock", "ok", "in sync with the broker")
     for finding in _check_configuration(info):
         yield finding
-    for name, check in (
-        ("storage", _check_storage),
-        ("workers", _check_workers),
-        ("attempts", _check_failures),
-        ("schedules", _check_schedules),
+    for names, check in (
+        (["storage"], _check_storage),
+        (["workers", "attempts"], _check_queues),
+        (["schedules"], _check_schedules),
     ):
         try:
             async for finding in check(admin):
                 yield finding
         except errors.PermissionDenied as error:
-            yield Finding(name, "skipped", describe_error(error), "Use a token with the read scope on all queues.")
+            for name in names:
+                yield Finding(name, "skipped", describe_error(error), "Use a token with the read scope on all queues.")
         except errors.Unimplemented:
-            yield Finding(name, "skipped", "the broker does not support this check", "Upgrade the broker.")
+            for name in names:
+                yield Finding(name, "skipped", "the broker does not support this check", "Upgrade the broker.")
 
 
 def _check_configuration(info: system.GetServerInfoResponse) -> Iterator[Finding]:
@@ -158,33 +177,18 @@ async def _check_storage(admin: Admin) -> AsyncIterator[Finding]:
         yield Finding("backup", "failed", storage.last_backup_error, "Fix the cause, then run `anvilmq admin backup`.")
 
 
-async def _check_workers(admin: Admin) -> AsyncIterator[Finding]:
-    unserved = [
-        queue.queue
-        async for page in pages(admin.list_queues, ListQueuesRequest(), lambda page: page.queues, None)
-        for queue in page.queues
-        if queue.oldest_waiting_age_ms and not queue.connected_workers and not queue.config.paused
-    ]
-    if unserved:
-        remedy = "Check the queue names, or start a worker with `anvilmq worker run`."
-        yield Finding("workers", "warning", f"ready jobs but no worker: {_list_names(unserved)}", remedy)
-    else:
-        yield Finding("workers", "ok", "no queue is missing a worker")
-
-
-async def _check_failures(admin: Admin) -> AsyncIterator[Finding]:
+async def _check_queues(admin: Admin) -> AsyncIterator[Finding]:
     request = ListQueuesRequest(count_due_as_waiting=True)
-    failing = [
-        queue.queue
+    conditions = {
+        queue.queue: health.queue_conditions(queue)
         async for page in pages(admin.list_queues, request, lambda page: page.queues, None)
         for queue in page.queues
-        if job_reasons.is_failing(queue)
-    ]
-    if failing:
-        remedy = "Run `anvilmq job errors` to see the errors."
-        yield Finding("attempts", "warning", f"most attempts are failing: {_list_names(failing)}", remedy)
-    else:
-        yield Finding("attempts", "ok", "no queue is failing")
+    }
+    for condition, (check, healthy, problem, remedy) in _QUEUE_CHECKS.items():
+        if names := [name for name, current in conditions.items() if condition in current]:
+            yield Finding(check, "warning", f"{problem}: {_list_names(names)}", remedy)
+        elif healthy:
+            yield Finding(check, "ok", healthy)
 
 
 async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:
@@ -192,7 +196,7 @@ async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:
         scheduler.name
         async for page in pages(admin.list_schedulers, ListSchedulersRequest(), lambda page: page.schedulers, None)
         for scheduler in page.schedulers
-        if scheduler.problem_reason or scheduler.health.consecutive_failures
+        if set(health.scheduler_conditions(scheduler)) - {"suspended"}
     ]
     if unhealthy:
         remedy = "Run `anvilmq schedule get NAME` to see the cause."

@@ -42,7 +42,8 @@ async def run(cli: Cli, admin: Admin, prefix: str, interval_s: float, count: int
 
 
 async def _fetch(admin: Admin, prefix: str) -> list[pb.Queue]:
-    pages = paging.pages(admin.list_queues, pb.ListQueuesRequest(name_prefix=prefix), lambda page: page.queues, None)
+    request = pb.ListQueuesRequest(name_prefix=prefix, count_due_as_waiting=True)
+    pages = paging.pages(admin.list_queues, request, lambda page: page.queues, None)
     queues = [queue async for page in pages for queue in page.queues]
     return sorted(queues, key=lambda queue: (-queue.oldest_waiting_age_ms, -queue.counts.active))
 

@@ -7,22 +7,15 @@ from typing import Final
 from anvilmq import rate_limits
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
-from anvilmq.tooling import proto_values, time_text
+from anvilmq.tooling import health, proto_values, time_text
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2 as types
 
 
 def status(queue: pb.Queue) -> str:
-    """Summarize whether the queue can start jobs."""
-    if queue.config.paused:
-        return "paused"
-    if queue.rate_limited_until_at_ms:
-        return "rate-limited"
-    if 0 < queue.config.max_active <= queue.counts.active:
-        return "max-active"
-    return (
-        "no-workers" if (queue.counts.waiting or queue.oldest_waiting_age_ms) and not queue.connected_workers else "ok"
-    )
+    """List the queue's conditions, or return "ok" if it has none."""
+    names = ["no-workers" if name == "no_worker" else name.replace("_", "-") for name in health.queue_conditions(queue)]
+    return ",".join(names) or "ok"
 
 
 def _oldest(queue: pb.Queue) -> str:

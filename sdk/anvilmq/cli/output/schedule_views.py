@@ -6,6 +6,7 @@ from anvilmq.cli.output import job_views
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
 from anvilmq.tooling import proto_values, time_text
+from anvilmq.tooling.health import scheduler_conditions
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -137,7 +138,7 @@ def _until(at_ms: int, now_ms: int) -> str:
 
 
 def _result(scheduler: pb.Scheduler) -> str:
-    return "no worker" if scheduler.health.unserved_queue else _last_result(scheduler)
+    return "no worker" if "no_worker" in scheduler_conditions(scheduler) else _last_result(scheduler)
 
 
 def _last_result(scheduler: pb.Scheduler) -> str:

@@ -1,0 +1,56 @@
+"""Decides what is wrong with a queue or a scheduler. The CLI and the dashboard only choose the words."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Literal
+
+from anvilmq_proto.v1 import types_pb2 as types
+
+if TYPE_CHECKING:
+    from anvilmq_proto.v1.queue_service_pb2 import Queue
+    from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
+
+QueueCondition = Literal[
+    "failing", "retrying", "group_halted", "paused", "rate_limited", "max_active", "no_worker", "backlog"
+]
+SchedulerCondition = Literal["cannot_run", "suspended", "no_worker", "failing", "cancelled"]
+
+SLOW_WAIT_MS: Final = 5 * 60_000
+_MIN_FAILED_ATTEMPTS: Final = 5
+
+
+def queue_conditions(queue: Queue) -> list[QueueCondition]:
+    """Return the conditions that apply to a queue. Request the queue with `count_due_as_waiting`."""
+    recent = queue.recent
+    # A queue is failing if at least half of its recent attempts failed, or its jobs are retrying and none completes.
+    has_failures = queue.retrying_count > 0 or recent.failed_attempts >= _MIN_FAILED_ATTEMPTS
+    is_failing = has_failures and recent.failed_attempts >= recent.completed
+    is_paused, is_limited = queue.config.paused, queue.rate_limited_until_at_ms > 0
+    # With many delayed jobs, the waiting count can miss those that are due. The waiting time includes them.
+    has_ready_jobs = queue.counts.waiting > 0 or queue.oldest_waiting_age_ms > 0
+    # A queue that is held has no demand, so a pool that scales to zero is right to have no worker for it.
+    lacks_worker = has_ready_jobs and not (queue.connected_workers or is_paused or is_limited)
+    conditions: dict[QueueCondition, bool] = {
+        "failing": is_failing,
+        "retrying": queue.retrying_count > 0 and not is_failing,
+        "group_halted": queue.halted_group_count > 0,
+        "paused": is_paused,
+        "rate_limited": is_limited and not is_paused,
+        "max_active": 0 < queue.config.max_active <= queue.counts.active and not is_paused,
+        "no_worker": lacks_worker,
+        "backlog": queue.oldest_waiting_age_ms >= SLOW_WAIT_MS and not (is_paused or lacks_worker),
+    }
+    return [condition for condition, applies in conditions.items() if applies]
+
+
+def scheduler_conditions(scheduler: Scheduler) -> list[SchedulerCondition]:
+    """Return the conditions that apply to a scheduler, starting with the one that explains the others best."""
+    health = scheduler.health
+    conditions: dict[SchedulerCondition, bool] = {
+        "cannot_run": bool(scheduler.problem_reason),
+        "suspended": scheduler.spec.suspended,
+        "no_worker": bool(health.unserved_queue),
+        "failing": health.consecutive_failures > 0,
+        "cancelled": health.last_result == types.JOB_STATE_CANCELLED,
+    }
+    return [condition for condition, applies in conditions.items() if applies]
