@@ -69,7 +69,7 @@ class Reader:
             case ListJobs():
                 return self._annotate_page(self._store.query(query, now_ms))
             case GetScheduler() | ListSchedulers() | ListDefinitions():
-                return self._annotate_schedulers(self._store.query(query, now_ms))
+                return self._annotate_schedulers(self._store.query(query, now_ms), now_ms)
             case _:
                 return self._store.query(query, now_ms)
 
@@ -126,18 +126,19 @@ class Reader:
             queues.append(msgspec.structs.replace(queue, workers=workers[queue.name], totals=totals, recent=recent))
         return QueuePage(queues, response.next)
 
-    def _annotate_schedulers(self, response: QueryResult) -> QueryResult:
+    def _annotate_schedulers(self, response: QueryResult, now_ms: int) -> QueryResult:
         match response:
             case SchedulerFound(scheduler):
-                return SchedulerFound(self._with_unserved_queue(scheduler), response.recent_runs)
+                return SchedulerFound(self._with_unserved_queue(scheduler, now_ms), response.recent_runs)
             case SchedulerPage(schedulers):
-                return SchedulerPage([self._with_unserved_queue(item) for item in schedulers], response.next)
+                return SchedulerPage([self._with_unserved_queue(item, now_ms) for item in schedulers], response.next)
             case DefinitionPage(definitions):
-                return DefinitionPage([self._with_unserved_queue(item) for item in definitions], response.next)
+                return DefinitionPage([self._with_unserved_queue(item, now_ms) for item in definitions], response.next)
         return response
 
-    def _with_unserved_queue(self, record: Record) -> Record:
-        queue = next((name for name in record.health.waiting_queues if not self._sessions.is_served(name)), "")
+    def _with_unserved_queue(self, record: Record, now_ms: int) -> Record:
+        unserved = (name for name in record.health.waiting_queues if not self._sessions.is_served(name))
+        queue = next((name for name in unserved if not self._store.is_held(name, now_ms)), "")
         return msgspec.structs.replace(record, health=msgspec.structs.replace(record.health, unserved_queue=queue))
 
     def _queue_metrics(self, query: GetQueueMetrics, now_ms: int) -> QueryResult:

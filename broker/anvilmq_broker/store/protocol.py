@@ -434,6 +434,9 @@ class Store(Protocol):
     def limits_concurrency(self, queue: str) -> bool:
         """Return whether the queue has a concurrency limit, without querying the database."""
 
+    def is_held(self, queue: str, now_ms: int) -> bool:
+        """Return whether a pause or a rate limit stops the queue's jobs, without querying the database."""
+
     def limits_strictly(self, queues: Iterable[str]) -> bool:
         """Return whether any of the queues has a strict rate limit, without querying the database."""
 

@@ -11,6 +11,7 @@ from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.messages.jobs import GetJob
 from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.domain.messages.queues import QueueControls
+from anvilmq_broker.domain.queues import throttling
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
@@ -118,6 +119,12 @@ class SqlStore:
 
     def limits_concurrency(self, queue: str) -> bool:
         return queue in self.cache.concurrency_limited
+
+    def is_held(self, queue: str, now_ms: int) -> bool:
+        cached = self.cache.queues.get(queue)
+        return cached is not None and (
+            cached.controls.paused or throttling.rate_limited_until(cached.controls, now_ms) > 0
+        )
 
     def limits_strictly(self, queues: Iterable[str]) -> bool:
         return bool(self.cache.strictly_limited) and not self.cache.strictly_limited.isdisjoint(queues)

@@ -7,7 +7,9 @@ import msgspec
 
 from anvilmq.manifests import convert, specs
 
-_PATH: Final = re.compile(r"(?:^|(?<=; ))(?:scheduler\.|template\.|(?=root\b|config\.|parameters\[))([^\s:]+)(?=: )")
+_PATH: Final = re.compile(
+    r"(?:^|(?<=; ))(?:scheduler\.|template\.|(?=root\b|nodes\.|config\.|parameters\[))([^\s:]+)(?=: )"
+)
 _SCHEDULE_HINT: Final = re.compile(r"\b(use|set|than) ((?:jitter|start_at|end_at)_ms)\b")
 _RENAMES: Final = (
     (r"^config\.defaults", "jobDefaults"),
@@ -43,6 +45,9 @@ def _translate_path(path: str, document: dict[str, Any]) -> str:
             path = path.removeprefix("root.graph.")
             if step_path := re.match(r"steps\[(\d+)\]", path):
                 job = spec["steps"][int(step_path[1])].get("job") or {}
+        elif path.startswith("nodes."):
+            index, path = _node_by_keys(spec["nodes"], path)
+            job = spec["nodes"][index]["job"]
         elif node_path := re.match(r"root(\.children\[\d+\])*", path):
             index = convert.node_index(msgspec.convert(spec["nodes"], list[specs.Node]), path) or 0
             path = f"nodes[{index}]{path[node_path.end() :].replace('.key', '.name')}"
@@ -54,6 +59,17 @@ def _translate_path(path: str, document: dict[str, Any]) -> str:
         if is_manifest:
             path = "metadata.name" if path == "name" else f"spec.{path}"
     return camel_case(path) + "".join(map_key)
+
+
+def _node_by_keys(nodes: list[dict[str, Any]], path: str) -> tuple[int, str]:
+    """Rewrite a path such as `nodes.parent.child.job.data`, and return the node's index with it."""
+    prefixes: dict[str | None, str] = {}
+    for index, node in enumerate(nodes):
+        parent = prefixes.get(node.get("parent"))
+        prefix = prefixes[node["name"]] = f"{parent}.{node['name']}" if parent else "nodes"
+        if path.startswith(f"{prefix}.job"):
+            return index, f"nodes[{index}]{path.removeprefix(prefix)}"
+    return 0, path
 
 
 def camel_case(name: str) -> str:

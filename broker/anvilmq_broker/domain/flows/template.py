@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -98,6 +99,20 @@ def check(spec: TemplateSpec, bounds: limits.Limits) -> Rejection | None:
         for field, problem in _problems(node.job if node.step is None else replace(node.job, data=b""), known):
             return invalid(f"{path_by_key(spec.nodes, index)}.job.{field}", problem)
     return None
+
+
+def unused_parameters(spec: TemplateSpec) -> list[str]:
+    """Return the parameters of a valid template that no placeholder refers to."""
+    used: set[str] = set()
+    for node in spec.nodes:
+        documents = [node.job.data, *(dict(graph.documents(node)).values() if node.step else ())]
+        for text in (
+            *(text for _, text in _string_fields(node.job)),
+            *(one.decode(errors="replace") for one in documents),
+        ):
+            with suppress(substitution.SubstitutionError):  # A binary payload has no placeholders.
+                used.update(substitution.names(text))
+    return [parameter.name for parameter in spec.parameters if f"params.{parameter.name}" not in used]
 
 
 def _problems(job: NewJob, known: list[str]) -> Iterator[tuple[str, str]]:

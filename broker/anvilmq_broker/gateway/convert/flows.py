@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
@@ -13,13 +13,13 @@ from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.flows import FlowTree, NewNode
 from anvilmq_broker.domain.state import ChildFailure, State
 from anvilmq_broker.gateway import validate
-from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import enum_or_default
 from anvilmq_broker.gateway.convert.digests import Content, canonical_content, content_digest, with_payload
 from anvilmq_broker.gateway.convert.graphs import parse_graph, step_info_message
-from anvilmq_broker.gateway.convert.job_specs import data_too_large, parse_job_spec
+from anvilmq_broker.gateway.convert.job_specs import ShapeCache, data_too_large, parse_job_spec
 from anvilmq_broker.gateway.convert.jobs import job_message
 from anvilmq_broker.gateway.errors import Rejected, invalid, required, with_prefix
+from anvilmq_broker.gateway.limits import Limits
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -38,9 +38,10 @@ Path = tuple["Path | str", int]
 class FlowParser:
     """Validates, authorizes and flattens the nodes of one flow. Parsing clears the payloads in the request."""
 
-    def __init__(self, context: Context, call: Call) -> None:
-        self._context = context
-        self._call = call
+    def __init__(self, bounds: Limits, cache: ShapeCache, authorize: Callable[[str], None]) -> None:
+        self._bounds = bounds
+        self._cache = cache
+        self._authorize = authorize
         self._shapes: dict[bytes, tuple[NewJob, Content]] = {}
         self._nodes: list[NewNode] = []
 
@@ -67,7 +68,7 @@ class FlowParser:
         return self._with_digest([*canonical_content(request), _MERGED, children])
 
     def _parse_graph(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
-        return parse_graph(root, path, lambda spec: self._read_job(spec)[0], self._context.limits)
+        return parse_graph(root, path, lambda spec: self._read_job(spec)[0], self._bounds)
 
     def _read_graph(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
         content = canonical_content(root)
@@ -115,14 +116,14 @@ class FlowParser:
 
     def _read_job(self, spec: types_pb2.JobSpec) -> tuple[NewJob, Content]:
         """Return a job and its canonical content. Jobs that differ only in their payload are validated once."""
-        data, bounds = spec.data, self._context.limits
+        data, bounds = spec.data, self._bounds
         if len(data) > bounds.max_payload_bytes:
             raise data_too_large(data, bounds)
         spec.ClearField("data")
         shape = spec.SerializeToString()
         if (known := self._shapes.get(shape)) is None:
-            job = parse_job_spec(spec, bounds, self._context.shapes, in_flow=True)
-            self._call.caller.require(self._call.scopes, job.queue)
+            job = parse_job_spec(spec, bounds, self._cache, in_flow=True)
+            self._authorize(job.queue)
             known = self._shapes[shape] = job, canonical_content(spec)
         job, content = known
         return replace(job, data=data), with_payload(content, data)

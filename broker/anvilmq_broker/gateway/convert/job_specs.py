@@ -170,6 +170,8 @@ def job_spec_message(new: NewJob) -> types_pb2.JobSpec:
         group_id=new.group_id,
         idempotency_key=new.key,
         idempotency_mode=_SINGLETON if new.key and new.singleton else None,
+        order_key=new.order_key,
+        custom_id=new.custom_id,
     )
     if new.policy is not None:
         message.policy.CopyFrom(policy_message(new.policy))

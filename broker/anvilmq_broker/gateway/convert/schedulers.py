@@ -20,6 +20,7 @@ from anvilmq_broker.gateway.errors import (
     Rejected,
     invalid,
     parameter_invalid,
+    required,
     schedule_invalid,
     with_prefix,
 )
@@ -32,6 +33,14 @@ MAX_CATCH_UP_RUNS: Final = 1_000
 def parse_scheduler_name(text: str, field: str = "name") -> str:
     """Validate a scheduler name, which follows the same rules as a queue name."""
     return validate.queue(text, field)
+
+
+def parse_scheduler(scheduler: pb.Scheduler, bounds: limits.Limits) -> SchedulerSpec:
+    """Validate the name and spec of a scheduler that is being stored, and return the spec."""
+    parse_scheduler_name(scheduler.name, "scheduler.name")
+    if not scheduler.HasField("spec"):
+        raise required("scheduler.spec")
+    return parse_scheduler_spec(scheduler.spec, "scheduler.spec", bounds)
 
 
 def parse_scheduler_spec(message: pb.SchedulerSpec, field: str, bounds: limits.Limits) -> SchedulerSpec:

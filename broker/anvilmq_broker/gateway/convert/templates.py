@@ -13,7 +13,6 @@ from anvilmq_broker.domain.flows import parameters
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.templates import TemplateRecord, TemplateSpec
 from anvilmq_broker.gateway import limits, validate
-from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import proto_enum
 from anvilmq_broker.gateway.convert.flows import FlowParser
 from anvilmq_broker.gateway.convert.graphs import graph_message
@@ -38,8 +37,9 @@ _PER_RUN: Final = {
 }
 
 
-def parse_template(context: Context, call: Call, template: pb.FlowTemplate) -> TemplateSpec:
+def parse_template(parser: FlowParser, template: pb.FlowTemplate) -> TemplateSpec:
     """Parse a template and authorize the queue of each node. An invalid node is reported as TEMPLATE_INVALID."""
+    validate.queue(template.name, "template.name")
     if not template.HasField("root"):
         raise required("template.root")
     if len(template.parameters) > MAX_PARAMETERS:
@@ -53,7 +53,7 @@ def parse_template(context: Context, call: Call, template: pb.FlowTemplate) -> T
         raise Rejected(rejection)
     try:
         _reject_per_run_fields(template.root, "template.root")
-        nodes = FlowParser(context, call).read_template(template.root, "template.root")
+        nodes = parser.read_template(template.root, "template.root")
     except Rejected as error:
         if error.rejection.reason != "INVALID_FIELD":
             raise

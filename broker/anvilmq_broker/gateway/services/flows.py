@@ -8,6 +8,7 @@ queue.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -60,11 +61,16 @@ _YIELD_NODES: Final = 200
 """A bulk add lets other calls run after it converts a flow with this many nodes."""
 
 
+def parser_for(context: Context, call: Call) -> FlowParser:
+    """Return a parser for one flow, which authorizes each queue for the caller."""
+    return FlowParser(context.limits, context.shapes, partial(call.caller.require, call.scopes))
+
+
 async def add_flow(context: Context, call: Call, request: pb.AddFlowRequest) -> pb.AddFlowResponse:
     """Add one flow."""
     if not request.HasField("root"):
         raise required("root")
-    nodes = FlowParser(context, call).read_root(request.root, "root")
+    nodes = parser_for(context, call).read_root(request.root, "root")
     result = await context.submit(AddFlows([nodes]), AddedFlows, call.source)
     return pb.AddFlowResponse(**_added(request.root, nodes, result.roots[0]))
 
@@ -77,7 +83,7 @@ async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkReq
     flows: list[list[NewNode]] = []
     for index, root in enumerate(request.roots):
         try:
-            flows.append(FlowParser(context, call).read_root(root, f"roots[{index}]"))
+            flows.append(parser_for(context, call).read_root(root, f"roots[{index}]"))
         except Rejected as error:
             raise status.failure(error.rejection, index=index) from None
         await _yield_after(flows[-1])
@@ -134,7 +140,7 @@ async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeR
         validate.batch(len(request.children), "children", context.limits.max_flow_nodes)
     if request.call:
         _check_call(request)
-    nodes = FlowParser(context, call).read_merge(request)
+    nodes = parser_for(context, call).read_merge(request)
     result = await context.submit(
         MergeFlow(nodes, key, lease, call.allowed, request.call, job=job), MergedFlow, call.source
     )

@@ -27,8 +27,8 @@ from anvilmq_broker.gateway.convert.jobs import job_message
 from anvilmq_broker.gateway.convert.owners import parse_owner
 from anvilmq_broker.gateway.convert.schedulers import (
     parse_schedule,
+    parse_scheduler,
     parse_scheduler_name,
-    parse_scheduler_spec,
     scheduler_message,
 )
 from anvilmq_broker.gateway.errors import invalid, required
@@ -45,14 +45,11 @@ async def upsert_scheduler(
     if not request.HasField("scheduler"):
         raise required("scheduler")
     scheduler = request.scheduler
-    name = parse_scheduler_name(scheduler.name, "scheduler.name")
-    if not scheduler.HasField("spec"):
-        raise required("scheduler.spec")
-    spec = parse_scheduler_spec(scheduler.spec, "scheduler.spec", context.limits)
+    spec = parse_scheduler(scheduler, context.limits)
     owner = parse_owner(scheduler.owner, "scheduler.owner") if scheduler.HasField("owner") else None
     if spec.job is not None:
         call.caller.require(call.scopes, spec.job.queue)
-    command = UpsertScheduler(name, spec, owner, request.dry_run, request.adopt, call.allowed)
+    command = UpsertScheduler(scheduler.name, spec, owner, request.dry_run, request.adopt, call.allowed)
     result = await context.submit(command, UpsertedScheduler)
     return pb.UpsertSchedulerResponse(scheduler=scheduler_message(result.scheduler), outcome=proto_enum(result.outcome))
 

@@ -26,6 +26,7 @@ from anvilmq_broker.gateway.convert.templates import (
     template_tree_message,
 )
 from anvilmq_broker.gateway.errors import required
+from anvilmq_broker.gateway.services.flows import parser_for
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 
 
@@ -36,10 +37,9 @@ async def upsert_flow_template(
     if not request.HasField("template"):
         raise required("template")
     template = request.template
-    name = validate.queue(template.name, "template.name")
-    spec = parse_template(context, call, template)
+    spec = parse_template(parser_for(context, call), template)
     owner = parse_owner(template.owner, "template.owner") if template.HasField("owner") else None
-    command = UpsertTemplate(name, spec, owner, request.dry_run, request.adopt, call.allowed)
+    command = UpsertTemplate(template.name, spec, owner, request.dry_run, request.adopt, call.allowed)
     result = await context.submit(command, UpsertedTemplate, call.source)
     return pb.UpsertFlowTemplateResponse(template=template_message(result.template), outcome=proto_enum(result.outcome))
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated, Unpack
 
 from anvilmq.cli import exits
@@ -19,7 +18,6 @@ from anvilmq.cli.input.options import (
 )
 from anvilmq.cli.operations import paging
 from anvilmq.cli.operations.paging import PageFlags
-from anvilmq.tooling import time_text
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
@@ -111,8 +109,8 @@ async def remove(
 def lint(cli: Cli, files: Files) -> int:
     """Check template files without contacting a broker.
 
-    Checks the steps or nodes, parameters and placeholders, and exits with code 1 if any are invalid. A broker may be
-    configured with different size limits.
+    Checks the steps or nodes, parameters and placeholders, and exits with code 1 if any are invalid. It reports the
+    first error in each template, as a broker with the default size limits would.
     """
     from anvilmq.cli.input import documents, template_rules
     from anvilmq.manifests.specs import ManifestError
@@ -124,9 +122,10 @@ def lint(cli: Cli, files: Files) -> int:
         if isinstance(entry.value, ManifestError):
             problems[entry.where] = [str(entry.value)]
             continue
-        problems[entry.where] = [entry.explain(problem) for problem in template_rules.lint(entry.value)]
-        if not problems[entry.where]:
-            warnings[entry.where] = [f"params: {name} is never used" for name in template_rules.unused(entry.value)]
+        try:
+            problems[entry.where], warnings[entry.where] = [], template_rules.lint(entry.value)
+        except ManifestError as error:
+            problems[entry.where] = [entry.explain(str(error))]
     _print_report(cli, problems, warnings)
     return exits.FAILED if any(problems.values()) else exits.SUCCESS
 
@@ -158,22 +157,17 @@ def render(
     template = entries[0].value
     if isinstance(template, ManifestError):
         raise exits.UsageError("FILE", f"{entries[0].where}: {template}")
-    if problems := [entries[0].explain(problem) for problem in template_rules.lint(template)]:
-        raise exits.CommandExit(
-            exits.FAILED, "\n".join(f"error: {entries[0].where}: {problem}" for problem in problems)
-        )
+    try:
+        template_rules.lint(template)
+    except ManifestError as error:
+        raise exits.CommandExit(exits.FAILED, f"error: {entries[0].where}: {entries[0].explain(str(error))}") from error
     parameters_json = template_values.as_text(cli, template.parameters, param, params)
     at_ms = times.timestamp_ms("--at", at) if at else cli.now_ms()
     try:
-        root = template_rules.render(template, parameters_json, _run_values(at_ms))
+        root = template_rules.render(template, parameters_json, at_ms)
     except ManifestError as problem:
         raise exits.UsageError("--param", entries[0].explain(str(problem))) from problem
     template_values.print_tree(cli, root)
-
-
-def _run_values(at_ms: int) -> dict[str, str]:
-    date = datetime.fromtimestamp(at_ms / 1_000, UTC).date()
-    return {"run.time": time_text.iso(at_ms), "run.date": date.isoformat()}
 
 
 def _entries(cli: Cli, files: list[str]) -> list[Entry[FlowTemplate]]:

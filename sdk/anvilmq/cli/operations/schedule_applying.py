@@ -63,12 +63,14 @@ def _check_offline(
     try:
         from anvilmq.cli.input import cron_rules
     except ModuleNotFoundError:
-        cli.terminal.note("cron expressions and time zones were not checked; use --server or install the broker extra")
+        cli.terminal.note(
+            "cron expressions, time zones and limits were not checked; use --server or install the broker extra"
+        )
         return
     for entry in entries:
-        if isinstance(entry.value, pb.Scheduler) and (schedule := entry.value.spec.schedule).cron:
+        if isinstance(entry.value, pb.Scheduler):
             try:
-                warnings[entry.where] = cron_rules.lint(schedule.cron, schedule.time_zone)
+                warnings[entry.where] = cron_rules.lint_scheduler(entry.value)
             except ManifestError as error:
                 problems[entry.where] = entry.explain(str(error))
 

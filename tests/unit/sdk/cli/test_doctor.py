@@ -23,7 +23,7 @@ def test_only_queues_with_ready_jobs_need_a_worker(shell, broker):
     broker.add("paused")
     shell.run("queue pause paused")
     broker.advance(1)
-    assert problems(shell) == {"workers": "ready jobs but no worker: mial"}
+    assert problems(shell) == {"workers": "ready jobs but no worker: mial", "pauses": "paused: paused"}
 
 
 def test_maintenance_mode_fails_until_the_remedy_is_applied(shell, broker):
