@@ -13,8 +13,7 @@ from anvilmq import _codec
 from anvilmq._codec import option_values
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import JobType
-from anvilmq._transport import features
-from anvilmq.admin import CALL_S, Admin
+from anvilmq.admin import Admin
 from anvilmq.tooling import error_groups, proto_values
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import JobFilter, ListJobsRequest, ListJobsResponse
@@ -267,7 +266,6 @@ async def list_jobs(
     )
     if search := options.get("search"):
         request.filter.search, request.filter.search_contents = search, True
-    await features.check(client.transport(), request, CALL_S)
     jobs: list[JobInfo[Any, Any]] = []
     while True:
         page = await client.call(ListJobsResponse, request)

@@ -11,9 +11,8 @@ from anvilmq import durations, errors, queue_settings
 from anvilmq._codec import option_values
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import App
-from anvilmq._transport import features
 from anvilmq._transport.iothread import forbid_on_loop
-from anvilmq.admin import CALL_S, Admin
+from anvilmq.admin import Admin
 from anvilmq.bulk_actions import BulkActions
 from anvilmq.deduplication import DeduplicationInfo
 from anvilmq.durations import Duration
@@ -298,7 +297,6 @@ class Queue(BulkActions):
     async def _update(self, client: Client, settings: QueueSettings, if_revision: int) -> QueueInfo:
         config = queue_settings.to_message(settings)
         request = pb.UpdateQueueRequest(queue=self.name, config=config, if_revision=if_revision)
-        await features.check(client.transport(), request, CALL_S)
         return _to_info((await client.call(pb.UpdateQueueResponse, request)).queue)
 
     async def _rate_limit_for(self, client: Client, duration: Duration) -> datetime | None:

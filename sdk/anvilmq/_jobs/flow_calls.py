@@ -55,7 +55,7 @@ async def add_bulk(client: Client, request: pb.AddFlowBulkRequest, timeout_s: fl
     await _check_features(client, request, timeout_s)
     keys_generated = [_ensure_key(root) for root in request.roots]
     try:
-        response = await client.call(pb.AddFlowBulkResponse, request, timeout_s=timeout_s)
+        response = await client.send(pb.AddFlowBulkResponse, request, timeout_s)
     except errors.IdempotencyKeyReused as error:
         if error.metadata.get("same_request") != "true":
             raise
@@ -75,14 +75,14 @@ async def merge(
 ) -> pb.AddFlowMergeResponse:
     """Add children to a job. The child keys make the request idempotent."""
     await _check_features(client, request, timeout_s)
-    return await client.call(pb.AddFlowMergeResponse, request, timeout_s=timeout_s)
+    return await client.send(pb.AddFlowMergeResponse, request, timeout_s)
 
 
 async def _check_features(client: Client, request: Message, timeout_s: float) -> None:
     roots = [request.root] if isinstance(request, pb.AddFlowRequest) else getattr(request, "roots", ())
     has_graph = any(root.HasField("graph") for root in roots)
     if (
-        needed := features.of_jobs(request)
+        needed := features.of_message(request)
         if has_graph
         else features.of_encoded(request.SerializeToString(), type(request))
     ):

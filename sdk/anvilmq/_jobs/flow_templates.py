@@ -8,9 +8,8 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq import _codec
-from anvilmq._jobs import flow_calls, references
+from anvilmq._jobs import references
 from anvilmq._producer.client import Client
-from anvilmq._transport import features
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -35,7 +34,6 @@ def build(name: str, root: types_pb2.FlowNode, parameters: Mapping[str, Any], de
 async def store(client: Client, template: pb.FlowTemplate, *, dry_run: bool = False) -> bool:
     """Create or update a template, and return whether it changed."""
     request = pb.UpsertFlowTemplateRequest(template=template, dry_run=dry_run)
-    await features.check(client.transport(), request, flow_calls.FLOW_TIMEOUT_S)
     return (await client.call(pb.UpsertFlowTemplateResponse, request)).outcome != types_pb2.UPSERT_OUTCOME_UNCHANGED
 
 

@@ -155,7 +155,7 @@ class JobRef(Generic[A, R]):
         spec = types_pb2.JobSpec(queue=queue, name=name)
         options.apply(spec, self.options)
         self._encoded_defaults = spec.SerializeToString()
-        self._has_newer_defaults = bool(features.of_jobs(spec))
+        self._has_newer_defaults = bool(features.of_message(spec))
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.queue}/{self.name}>"

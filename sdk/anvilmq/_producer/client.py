@@ -92,10 +92,16 @@ class Client:
 
     def call(self, response_type: type[Resp], request: Message, *, timeout_s: float = CALL_S) -> Reply[Resp]:
         """Call the idempotent RPC that returns `response_type`, retrying transient errors until the timeout."""
-        return self.io.run(lambda: self.send(response_type, request, timeout_s))
+
+        async def send_if_supported() -> Resp:
+            if needed := features.of_message(request):
+                await self.require(needed, timeout_s)
+            return await self.send(response_type, request, timeout_s)
+
+        return self.io.run(send_if_supported)
 
     async def send(self, response_type: type[Resp], request: Message, timeout_s: float) -> Resp:
-        """A cheaper form of `call` for coroutines that already run on the I/O loop."""
+        """A cheaper form of `call` for coroutines on the I/O loop, which does not check the broker's features."""
         method, deadline = method_returning(response_type), self.clock.monotonic() + timeout_s
         return await retry.call_until(deadline, self.transport, self.clock, self.rng, method, request, try_s=timeout_s)
 

@@ -120,9 +120,8 @@ def test_excessive_depth_is_reported_once(shell):
     nodes = "\n".join(f"- {{name: n{n}, parent: n{n - 1}, job: {{queue: q, name: n}}}}" for n in range(1, 13))
     text = f"name: deep\nnodes:\n- {{name: n0, job: {{queue: q, name: n}}}}\n{nodes}"
     result = shell.run("flow", "template", "lint", "-", stdin=text)
-    assert [line for line in result.err.splitlines() if "depth" in line] == [
-        "error: stdin: deep: nodes[10]: is at depth 11, but the limit is 10"
-    ]
+    [error] = result.err.splitlines()
+    assert error.startswith("error: stdin: deep: the flow would have 13 levels, but the limit is 10; flatten it")
 
 
 def test_unused_parameter_is_a_warning(shell):

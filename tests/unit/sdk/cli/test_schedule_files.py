@@ -285,10 +285,9 @@ def test_server_lint_reports_errors_and_warnings(shell):
     assert shell.run("schedule list").out == ""
 
 
-@pytest.mark.parametrize("text", [MISSING_TEMPLATE, MANIFEST + "    groupId: " + "g" * 256])
-def test_server_lint_finds_errors_that_offline_lint_cannot(shell, text):
-    assert shell.run("schedule lint -", stdin=text).code == 0
-    assert shell.run("schedule lint --server -", stdin=text)[:2] == (1, "")
+def test_only_server_lint_finds_a_missing_template(shell):
+    assert shell.run("schedule lint -", stdin=MISSING_TEMPLATE).code == 0
+    assert shell.run("schedule lint --server -", stdin=MISSING_TEMPLATE)[:2] == (1, "")
 
 
 def test_server_lint_only_warns_about_a_kubernetes_owner(shell, broker):

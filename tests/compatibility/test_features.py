@@ -1,0 +1,57 @@
+"""The SDK knows which feature each request field needs, unless an older broker can safely ignore the field."""
+
+import pytest
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
+
+from anvilmq._transport.features import FEATURE_OF_FIELD
+from anvilmq_broker.gateway import features
+from anvilmq_broker.gateway.methods import METHODS
+from tests.compatibility.interfaces import ROOT
+
+SAFE_TO_IGNORE = {
+    "CancelFlowRequest.force": "an older broker always cancels at once",
+    "CancelJobRequest.force": "an older broker always cancels at once",
+    "CancelJobsRequest.force": "an older broker always cancels at once",
+    "PromoteJobsRequest.include_sleeping": "an older broker always includes them",
+    "GetJobRequest.queue": "it accompanies custom_id",
+    "ListJobsRequest.include_previews": "previews are optional",
+    "Settlement.no_handler": "the reason says the same",
+    "Settlement.discarded_failures": "a worker sends it only if its session has the feature",
+    "Settlement.tries_exhausted": "a worker sends it only if its session has the feature",
+}
+
+
+def released_names(release):
+    def names(prefix, messages):
+        for message in messages:
+            yield from (f"{prefix}.{message.name}.{field.name}" for field in message.field)
+            yield from names(f"{prefix}.{message.name}", message.nested_type)
+
+    for file in FileDescriptorSet.FromString((ROOT / f"proto/baseline-{release}.binpb").read_bytes()).file:
+        yield from names(file.package, file.message_type)
+        yield from (f"/{file.package}.{service.name}/{rpc.name}" for service in file.service for rpc in service.method)
+
+
+def newer_fields(descriptor, released, visited):
+    for field in descriptor.fields:
+        if field.full_name not in released:
+            yield field.full_name
+        elif field.message_type and field.full_name not in visited and field.full_name not in FEATURE_OF_FIELD:
+            visited.add(field.full_name)
+            yield from newer_fields(field.message_type, released, visited)
+
+
+@pytest.mark.parametrize("release", ["88a466e", "b93a2b5"])
+def test_every_newer_field_of_a_request_is_checked(release):
+    released = set(released_names(release))
+    # Workers check these two against the features that the broker lists when their session opens.
+    unary = [path for path in METHODS if not path.endswith(("/Work", "/SaveSteps"))]
+    requests = [METHODS[path].request for path in unary if path in released]
+    newer = {name for request in requests for name in newer_fields(request.DESCRIPTOR, released, set())}
+    assert {
+        name.removeprefix("anvilmq.v1.") for name in newer - FEATURE_OF_FIELD.keys()
+    } - SAFE_TO_IGNORE.keys() == set()
+
+
+def test_this_broker_has_every_feature_that_the_sdk_requires():
+    assert set(FEATURE_OF_FIELD.values()) <= set(features.SUPPORTED)
