@@ -94,7 +94,9 @@ async def on_anvilmq(url, workflows):
             return self.job.sleep(name, f"{seconds}s")
 
         def call_all(self, payments):
-            return asyncio.gather(*(self.job.call(name, workflow.spec(["receipt", name])) for name in payments))
+            return asyncio.gather(
+                *(self.job.call(f"receipt-{name}", workflow.spec(["receipt", name])) for name in payments)
+            )
 
     @app.job(queue="workflows", lease="2s")
     async def workflow(job: Job, arguments: list[str]) -> object:

@@ -60,7 +60,7 @@ class Senders:
                 for _ in range(self._rng.choice([1, 1, 2])):
                     await insist(handle.send, "number", number, message_id=str(number))
                 await asyncio.sleep(self._rng.choice([0, 0.02, 0.08]))
-            assert await handle.result(timeout="300s") == list(range(MESSAGES))
+            assert await handle.result() == list(range(MESSAGES))
             self.checked += MESSAGES
 
 
