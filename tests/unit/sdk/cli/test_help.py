@@ -10,7 +10,16 @@ from anvilmq.cli.main import build_app
 from scripts.cli_reference import commands, is_argument
 
 SHARED = {"--url", "--token-file", "--ca-file", "--client-cert-file", "--client-key-file", "--timeout", "--quiet"}
-WITHOUT_DATA = {"admin maintenance", "dashboard", "dev", "worker run", "worker exec", "worker http", "import cronjobs"}
+WITHOUT_DATA = {
+    "admin maintenance",
+    "dashboard",
+    "dev",
+    "outbox relay",
+    "worker run",
+    "worker exec",
+    "worker http",
+    "import cronjobs",
+}
 WITHOUT_BROKER = {
     "import cronjobs",
     "admin migrate",
@@ -35,7 +44,7 @@ def test_command_list():
         "admin backup", "admin compact", "admin maintenance", "admin restore", "admin storage", "admin verify",
         "admin migrate", "doctor", "events", "dedup get", "dedup release",
         "group list", "group get", "group set", "group pause", "group resume", "group limit-for",
-        "worker run", "worker exec", "worker http", "worker list", "worker drain",
+        "worker run", "worker exec", "worker http", "worker list", "worker drain", "outbox relay",
         "schedule list", "schedule get", "schedule preview", "schedule run", "schedule suspend", "schedule resume",
         "schedule rm", "schedule apply", "schedule lint", "schedule backfill",
         "receipt list", "receipt get", "receipt release", "receipt rm",
