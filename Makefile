@@ -134,6 +134,14 @@ e2e-node: $(STAMP) ## Lint all JavaScript, and type-check and test the Node.js c
 e2e-backlog: ## Copy 100,000 jobs from BullMQ across an interruption (e2e-node copies 4,000)
 	@COPY_JOBS=100000 $(MAKE) --no-print-directory e2e-node ARGS="-k 'backlog_copy and interruption' -rP"
 
+.PHONY: e2e-bullmq-long
+e2e-bullmq-long: ## Compare 10 times as many generated cases with BullMQ, and measure the getters with 100,000 jobs
+	@DIFFERENTIAL_SCALE=10 GETTER_JOBS=100000 $(MAKE) --no-print-directory e2e-node ARGS="-k 'both_sides or getters_transfer'"
+
+.PHONY: e2e-applications
+e2e-applications: ## Migrate Next.js and NestJS applications from BullMQ, with npm and pnpm
+	@$(MAKE) --no-print-directory e2e-node ARGS="-o python_files=slow_applications.py"
+
 .PHONY: e2e-go
 e2e-go: $(STAMP) ## Build and test the Go example (needs Go 1.26 or newer)
 	@command -v go >/dev/null || { echo "error: go was not found; install Go 1.26 or newer" >&2; exit 1; }

@@ -75,6 +75,8 @@ def matches(
         and query.group_id in ("", job.group_id)
         and query.custom_id in ("", job.custom_id)
         and query.prioritized in (None, details.priority > 0)
+        and query.priority in (None, details.priority)
+        and (not query.due_before_ms or job.run_at_ms < query.due_before_ms)
         and (not query.search or _matches_search(query, job, details))
         and (not query.worker_id or query.worker_id == unscoped(details.worker_id))
         and _matches_error(query, job, details.last_error)

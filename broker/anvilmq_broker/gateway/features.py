@@ -29,6 +29,8 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "job_history",
     "parent_ids",
     "priority_filters",
+    "ranges",
+    "child_removal",
     "acknowledged_reports",
     "durable_outcomes",
 )

@@ -53,7 +53,7 @@ class Pages:
     def _mac(self, request: Message, position: bytes) -> bytes:
         scope = type(request)()
         scope.CopyFrom(request)
-        for field in ("page_token", "page_size", "limit", "scan_limit"):
+        for field in ("page_token", "page_size", "limit", "scan_limit", "skip"):
             if field in request.DESCRIPTOR.fields_by_name:
                 scope.ClearField(field)
         listing = msgspec.msgpack.encode((request.DESCRIPTOR.full_name, scope.SerializeToString(deterministic=True)))

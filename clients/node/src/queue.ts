@@ -18,6 +18,7 @@ import {
   type RepeatOptions,
   toSchedule,
 } from "./producer/schedulers";
+import { listJobs } from "./queries/listing";
 import { QueueBase, type RetryJobsOptions } from "./queues/base";
 import { selectRange } from "./queues/ranges";
 import type { BaseOptions } from "./transport/settings";
@@ -111,7 +112,12 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
     const requested = [types].flat();
     const states = requested.flatMap(toStates).map((state) => STATES[state]);
     if (requested.length && !states.length) return [];
-    const jobs = await this.list({ filter: { states }, oldestFirst: asc }, start, end);
+    const jobs = await listJobs(
+      this.connection,
+      { filter: { queue: this.brokerName, states }, oldestFirst: asc },
+      start,
+      end,
+    );
     return jobs.map((job) => this.toJob(job.jobId, job));
   }
 

@@ -1,6 +1,7 @@
 // What the GroupMQ guide lists as different. The scenarios that GroupMQ also passes are in groupmq/.
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Queue, Worker } from "@anvilmq/client/groupmq";
 import { setup } from "./groupmq/support";
 import { eventually } from "./peer";
@@ -52,4 +53,19 @@ test("only the queue that reserved a job can finish it", async (t) => {
   await assert.rejects(other.complete(job), /is not reserved/);
 
   await queue.complete(job);
+});
+
+test("an idle worker keeps emitting drained until it closes", async (t) => {
+  const queue = new Queue({ namespace: "idle" });
+  t.after(() => queue.close());
+  const worker = new Worker({ queue, handler: async () => {}, blockingTimeoutSec: 0.02 });
+  let drained = 0;
+  worker.on("drained", () => drained++);
+
+  await eventually(() => drained >= 3);
+  await worker.close();
+
+  const atClose = drained;
+  await sleep(100);
+  assert.equal(drained, atClose);
 });

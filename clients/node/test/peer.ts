@@ -7,8 +7,8 @@ export const redis = process.env.REDIS_PORT ? { host: "127.0.0.1", port: Number(
 
 if (!redis && !process.env.ANVILMQ_URL) assert.fail("Run these tests with make e2e-node, which starts the servers.");
 
-/** Returns the name of the module under test. */
-export const moduleName = (peer: string) => (redis ? peer : `@anvilmq/client/${peer}`);
+/** Returns the name of the module under test. PEER_PACKAGE selects another release of the peer. */
+export const moduleName = (peer: string) => (redis ? (process.env.PEER_PACKAGE ?? peer) : `@anvilmq/client/${peer}`);
 
 /** Waits until `read` returns a value that is deeply equal to `expected`. */
 export async function eventually(read: () => unknown, expected: unknown = true): Promise<void> {

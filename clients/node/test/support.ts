@@ -40,21 +40,31 @@ export async function startProxy(t: TestContext) {
   const { hostname, port } = new URL(`tcp://${brokerUrl}`);
   const sockets: Socket[] = [];
   let dropping = false;
+  let refusing = false;
+  let receivedBytes = 0;
   const server = createServer((client) => {
-    const broker = connect(Number(port), hostname);
+    if (refusing) return void client.destroy();
+    const broker = connect(Number(port), hostname).on("data", (data) => (receivedBytes += data.length));
     client.pipe(broker).on("data", (data) => dropping || client.write(data));
     for (const socket of [client, broker]) sockets.push(socket.on("error", () => {}));
   });
   await once(closeAfter(t, server).listen(0, "127.0.0.1"), "listening");
   const proxy = {
     url: `127.0.0.1:${(server.address() as AddressInfo).port}`,
+    /** Returns the number of bytes that the broker has sent. */
+    receivedBytes: () => receivedBytes,
+    /** Breaks the current connections, and also each new one. */
+    refuse() {
+      proxy.reset();
+      refusing = true;
+    },
     dropResponses() {
       dropping = true;
     },
     /** Breaks the current connections, and lets new ones work normally. */
     reset() {
       for (const socket of sockets.splice(0)) socket.destroy();
-      dropping = false;
+      dropping = refusing = false;
     },
   };
   t.after(proxy.reset);

@@ -133,6 +133,19 @@ test("prefetched jobs are released when a slow job occupies the only slot", asyn
   assert.ok((await queue.getJobs("completed")).some((job) => job.attemptsStarted > 1 && job.attemptsMade === 1));
 });
 
+test("a worker does not prefetch from a queue with a strict rate limit", async (t) => {
+  const { queue, work } = setup(t);
+  await queue.setGlobalRateLimit(1000, 1000, { strict: true });
+  await queue.addBulk(numberedJobs(60));
+  // The short jobs before this one make the worker ask for extra jobs.
+  const worker = work((job) => job.data === 30 && queue.getActiveCount());
+  const counts: unknown[] = [];
+  worker.on("completed", (_job, count) => counts.push(count));
+  await until(() => counts.length === 60);
+  // The previous job may still be waiting for its acknowledgement.
+  assert.ok((counts[30] as number) <= 2, `${counts[30]} jobs were active`);
+});
+
 test("close finishes the running job and starts no others", async (t) => {
   const { queue, work } = setup(t);
   await queue.addBulk(numberedJobs(3));

@@ -116,7 +116,7 @@ class GetJobResponse(_message.Message):
     def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ...) -> None: ...
 
 class JobFilter(_message.Message):
-    __slots__ = ("queue", "states", "name", "group_id", "scheduler", "flow_id", "labels", "created_after_at_ms", "created_before_at_ms", "finished_before_at_ms", "finish_reason", "search", "search_contents", "error", "error_group", "retrying", "finished_after_at_ms", "worker_id", "custom_id", "prioritized")
+    __slots__ = ("queue", "states", "name", "group_id", "scheduler", "flow_id", "labels", "created_after_at_ms", "created_before_at_ms", "finished_before_at_ms", "finish_reason", "search", "search_contents", "error", "error_group", "retrying", "finished_after_at_ms", "worker_id", "custom_id", "prioritized", "priority", "due_before_at_ms")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -144,6 +144,8 @@ class JobFilter(_message.Message):
     WORKER_ID_FIELD_NUMBER: _ClassVar[int]
     CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
     PRIORITIZED_FIELD_NUMBER: _ClassVar[int]
+    PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    DUE_BEFORE_AT_MS_FIELD_NUMBER: _ClassVar[int]
     queue: str
     states: _containers.RepeatedScalarFieldContainer[_types_pb2.JobState]
     name: str
@@ -164,10 +166,12 @@ class JobFilter(_message.Message):
     worker_id: str
     custom_id: str
     prioritized: bool
-    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., flow_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., created_after_at_ms: _Optional[int] = ..., created_before_at_ms: _Optional[int] = ..., finished_before_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., search: _Optional[str] = ..., search_contents: bool = ..., error: _Optional[str] = ..., error_group: _Optional[str] = ..., retrying: bool = ..., finished_after_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., custom_id: _Optional[str] = ..., prioritized: bool = ...) -> None: ...
+    priority: int
+    due_before_at_ms: int
+    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., flow_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., created_after_at_ms: _Optional[int] = ..., created_before_at_ms: _Optional[int] = ..., finished_before_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., search: _Optional[str] = ..., search_contents: bool = ..., error: _Optional[str] = ..., error_group: _Optional[str] = ..., retrying: bool = ..., finished_after_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., custom_id: _Optional[str] = ..., prioritized: bool = ..., priority: _Optional[int] = ..., due_before_at_ms: _Optional[int] = ...) -> None: ...
 
 class ListJobsRequest(_message.Message):
-    __slots__ = ("filter", "oldest_first", "view", "page_size", "page_token", "skip_total", "scan_limit", "by_finish_time", "include_previews", "group_errors")
+    __slots__ = ("filter", "oldest_first", "view", "page_size", "page_token", "skip_total", "scan_limit", "by_finish_time", "include_previews", "group_errors", "skip", "omit_payloads")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     OLDEST_FIRST_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
@@ -178,6 +182,8 @@ class ListJobsRequest(_message.Message):
     BY_FINISH_TIME_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_PREVIEWS_FIELD_NUMBER: _ClassVar[int]
     GROUP_ERRORS_FIELD_NUMBER: _ClassVar[int]
+    SKIP_FIELD_NUMBER: _ClassVar[int]
+    OMIT_PAYLOADS_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     oldest_first: bool
     view: _types_pb2.JobView
@@ -188,7 +194,9 @@ class ListJobsRequest(_message.Message):
     by_finish_time: bool
     include_previews: bool
     group_errors: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., oldest_first: bool = ..., view: _Optional[_Union[_types_pb2.JobView, str]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., skip_total: bool = ..., scan_limit: _Optional[int] = ..., by_finish_time: bool = ..., include_previews: bool = ..., group_errors: bool = ...) -> None: ...
+    skip: int
+    omit_payloads: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., oldest_first: bool = ..., view: _Optional[_Union[_types_pb2.JobView, str]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., skip_total: bool = ..., scan_limit: _Optional[int] = ..., by_finish_time: bool = ..., include_previews: bool = ..., group_errors: bool = ..., skip: _Optional[int] = ..., omit_payloads: bool = ...) -> None: ...
 
 class ErrorGroup(_message.Message):
     __slots__ = ("pattern", "failed_count", "retrying_count", "first_at_ms", "last_at_ms", "last_error", "last_job_id", "queues", "names")
@@ -213,18 +221,20 @@ class ErrorGroup(_message.Message):
     def __init__(self, pattern: _Optional[str] = ..., failed_count: _Optional[int] = ..., retrying_count: _Optional[int] = ..., first_at_ms: _Optional[int] = ..., last_at_ms: _Optional[int] = ..., last_error: _Optional[str] = ..., last_job_id: _Optional[str] = ..., queues: _Optional[_Iterable[str]] = ..., names: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ListJobsResponse(_message.Message):
-    __slots__ = ("jobs", "next_page_token", "total", "total_is_capped", "error_groups")
+    __slots__ = ("jobs", "next_page_token", "total", "total_is_capped", "error_groups", "skipped")
     JOBS_FIELD_NUMBER: _ClassVar[int]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     TOTAL_FIELD_NUMBER: _ClassVar[int]
     TOTAL_IS_CAPPED_FIELD_NUMBER: _ClassVar[int]
     ERROR_GROUPS_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_FIELD_NUMBER: _ClassVar[int]
     jobs: _containers.RepeatedCompositeFieldContainer[_types_pb2.Job]
     next_page_token: str
     total: int
     total_is_capped: bool
     error_groups: _containers.RepeatedCompositeFieldContainer[ErrorGroup]
-    def __init__(self, jobs: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., total: _Optional[int] = ..., total_is_capped: bool = ..., error_groups: _Optional[_Iterable[_Union[ErrorGroup, _Mapping]]] = ...) -> None: ...
+    skipped: int
+    def __init__(self, jobs: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., total: _Optional[int] = ..., total_is_capped: bool = ..., error_groups: _Optional[_Iterable[_Union[ErrorGroup, _Mapping]]] = ..., skipped: _Optional[int] = ...) -> None: ...
 
 class WaitJobRequest(_message.Message):
     __slots__ = ("job_id", "wait_ms", "view")
@@ -245,22 +255,26 @@ class WaitJobResponse(_message.Message):
     def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., finished: bool = ...) -> None: ...
 
 class ListJobLogsRequest(_message.Message):
-    __slots__ = ("job_id", "page_size", "page_token")
+    __slots__ = ("job_id", "page_size", "page_token", "skip")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    SKIP_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     page_size: int
     page_token: str
-    def __init__(self, job_id: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
+    skip: int
+    def __init__(self, job_id: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., skip: _Optional[int] = ...) -> None: ...
 
 class ListJobLogsResponse(_message.Message):
-    __slots__ = ("lines", "next_page_token")
+    __slots__ = ("lines", "next_page_token", "total")
     LINES_FIELD_NUMBER: _ClassVar[int]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
     lines: _containers.RepeatedCompositeFieldContainer[_types_pb2.JobLogLine]
     next_page_token: str
-    def __init__(self, lines: _Optional[_Iterable[_Union[_types_pb2.JobLogLine, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
+    total: int
+    def __init__(self, lines: _Optional[_Iterable[_Union[_types_pb2.JobLogLine, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., total: _Optional[int] = ...) -> None: ...
 
 class UpdateJobRequest(_message.Message):
     __slots__ = ("job_id", "data", "content_type", "priority", "lifo", "delay_ms", "run_at_ms", "if_revision", "lease_token")
@@ -402,14 +416,16 @@ class SignalJobResponse(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., existing: bool = ..., late: bool = ...) -> None: ...
 
 class DeleteJobRequest(_message.Message):
-    __slots__ = ("job_id", "force", "allow_missing")
+    __slots__ = ("job_id", "force", "allow_missing", "keep_for_parent")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
     ALLOW_MISSING_FIELD_NUMBER: _ClassVar[int]
+    KEEP_FOR_PARENT_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     force: bool
     allow_missing: bool
-    def __init__(self, job_id: _Optional[str] = ..., force: bool = ..., allow_missing: bool = ...) -> None: ...
+    keep_for_parent: bool
+    def __init__(self, job_id: _Optional[str] = ..., force: bool = ..., allow_missing: bool = ..., keep_for_parent: bool = ...) -> None: ...
 
 class DeleteJobResponse(_message.Message):
     __slots__ = ("deleted_count",)

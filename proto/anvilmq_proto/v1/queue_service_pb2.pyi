@@ -265,7 +265,7 @@ class DrainQueueResponse(_message.Message):
     def __init__(self, removed_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skipped_count: _Optional[int] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class CleanQueueRequest(_message.Message):
-    __slots__ = ("queue", "states", "older_than_ms", "name", "group_id", "limit", "dry_run", "page_token", "include_ids", "prioritized")
+    __slots__ = ("queue", "states", "older_than_ms", "name", "group_id", "limit", "dry_run", "page_token", "include_ids", "prioritized", "remove_parents", "keep_for_parent")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     STATES_FIELD_NUMBER: _ClassVar[int]
     OLDER_THAN_MS_FIELD_NUMBER: _ClassVar[int]
@@ -276,6 +276,8 @@ class CleanQueueRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_IDS_FIELD_NUMBER: _ClassVar[int]
     PRIORITIZED_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_PARENTS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_FOR_PARENT_FIELD_NUMBER: _ClassVar[int]
     queue: str
     states: _containers.RepeatedScalarFieldContainer[_types_pb2.JobState]
     older_than_ms: int
@@ -286,7 +288,9 @@ class CleanQueueRequest(_message.Message):
     page_token: str
     include_ids: bool
     prioritized: bool
-    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., older_than_ms: _Optional[int] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., include_ids: bool = ..., prioritized: bool = ...) -> None: ...
+    remove_parents: bool
+    keep_for_parent: bool
+    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., older_than_ms: _Optional[int] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., include_ids: bool = ..., prioritized: bool = ..., remove_parents: bool = ..., keep_for_parent: bool = ...) -> None: ...
 
 class CleanQueueResponse(_message.Message):
     __slots__ = ("removed_count", "skipped_count", "more", "next_page_token", "skip_reasons", "removed_ids")
@@ -312,7 +316,7 @@ class CleanQueueResponse(_message.Message):
     def __init__(self, removed_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., removed_ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ObliterateQueueRequest(_message.Message):
-    __slots__ = ("queue", "confirm", "force", "limit", "page_token", "dry_run", "remove_schedulers")
+    __slots__ = ("queue", "confirm", "force", "limit", "page_token", "dry_run", "remove_schedulers", "keep_for_parent")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     CONFIRM_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
@@ -320,6 +324,7 @@ class ObliterateQueueRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     REMOVE_SCHEDULERS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_FOR_PARENT_FIELD_NUMBER: _ClassVar[int]
     queue: str
     confirm: str
     force: bool
@@ -327,7 +332,8 @@ class ObliterateQueueRequest(_message.Message):
     page_token: str
     dry_run: bool
     remove_schedulers: bool
-    def __init__(self, queue: _Optional[str] = ..., confirm: _Optional[str] = ..., force: bool = ..., limit: _Optional[int] = ..., page_token: _Optional[str] = ..., dry_run: bool = ..., remove_schedulers: bool = ...) -> None: ...
+    keep_for_parent: bool
+    def __init__(self, queue: _Optional[str] = ..., confirm: _Optional[str] = ..., force: bool = ..., limit: _Optional[int] = ..., page_token: _Optional[str] = ..., dry_run: bool = ..., remove_schedulers: bool = ..., keep_for_parent: bool = ...) -> None: ...
 
 class ObliterateQueueResponse(_message.Message):
     __slots__ = ("removed_count", "more", "next_page_token")

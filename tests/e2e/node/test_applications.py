@@ -5,6 +5,9 @@ import shutil
 import tempfile
 from pathlib import Path
 
+import pytest
+
+from tests.e2e.node import applications
 from tests.e2e.node.commands import CLIENT, run
 from tests.e2e.node.projects import install
 
@@ -61,3 +64,16 @@ def test_es_module_bundle_keeps_its_leases(tmp_path_factory, tmp_path, broker_ur
     flags = ("--bundle", "--minify", "--platform=node", "--format=esm", f"--banner:js={banner}", "--log-level=error")
     run(CLIENT / "node_modules/.bin/esbuild", "bundled.mjs", *flags, f"--outfile={tmp_path}/main.mjs", cwd=project)
     assert run("node", "main.mjs", "bundled", cwd=tmp_path, ANVILMQ_URL=broker_url) == "1\n"
+
+
+@pytest.mark.timeout(applications.TIMEOUT)
+def test_nest_11_application_survives_a_clean_install(tmp_path, broker_url):
+    applications.check_nest(tmp_path, broker_url, 11)
+
+
+@pytest.mark.timeout(applications.TIMEOUT)
+def test_bullmq_application_runs_as_a_bundle(tmp_path, broker_url):
+    project = applications.migrate(tmp_path, "esbuild")
+    flags = ("--bundle", "--platform=node", f"--outfile={tmp_path}/bundle.js", "--log-level=error")
+    run(CLIENT / "node_modules/.bin/esbuild", "main.js", *flags, cwd=project)
+    assert run("node", "bundle.js", cwd=tmp_path, **applications.settings(broker_url)) == "42\n"

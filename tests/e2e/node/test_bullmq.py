@@ -1,10 +1,16 @@
 """`@anvilmq/client/bullmq` behaves like BullMQ, and the migration guide lists whatever it lacks."""
 
+import itertools
+
 import pytest
 
+from tests.e2e.node.commands import run
 from tests.e2e.node.peers import Peer
 from tests.support.broker_process import BrokerProcess
 
+PACKAGES = ("bullmq", "bullmq5")
+LONG_TIMEOUT = 900
+"""Leaves time for the larger runs of `make e2e-bullmq-long`."""
 BULLMQ = Peer(
     "bullmq",
     (
@@ -24,14 +30,35 @@ def broker_url(tmp_path_factory):
         yield broker.url
 
 
-@pytest.mark.parametrize("suite", BULLMQ.suites)
-def test_scenarios_pass_on_bullmq(redis_port, suite):
-    BULLMQ.run_suite(suite, REDIS_PORT=str(redis_port))
+@pytest.mark.parametrize(
+    ("package", "suite"),
+    # BullMQ 6 has no repeat option.
+    [pair for pair in itertools.product(PACKAGES, BULLMQ.suites) if pair != ("bullmq", "repeat.test")],
+)
+def test_scenarios_pass_on_bullmq(redis_port, package, suite):
+    BULLMQ.run_suite(suite, REDIS_PORT=str(redis_port), PEER_PACKAGE=package)
 
 
 @pytest.mark.parametrize("suite", BULLMQ.suites)
 def test_scenarios_pass_on_anvilmq(broker_url, suite):
     BULLMQ.run_suite(suite, ANVILMQ_URL=broker_url)
+
+
+@pytest.mark.timeout(LONG_TIMEOUT + 20)
+@pytest.mark.parametrize("suite", ["fields", "options", "sequences"])
+@pytest.mark.parametrize("package", PACKAGES)
+def test_both_sides_give_the_same_outcome(tmp_path, redis_port, package, suite):
+    command = ("node", "--test-reporter=spec", f"build/differential/{suite}.test.js")
+    with BrokerProcess(tmp_path) as broker:
+        settings = {"ANVILMQ_URL": broker.url, "REDIS_PORT": str(redis_port), "PEER_PACKAGE": package}
+        assert " fail 0" in run(*command, timeout=LONG_TIMEOUT, **settings)
+
+
+@pytest.mark.timeout(LONG_TIMEOUT + 20)
+def test_getters_transfer_data_in_proportion_to_their_results(tmp_path):
+    with BrokerProcess(tmp_path) as broker:
+        command = ("node", "--test-reporter=spec", "build/programs/getters.js")
+        assert " fail 0" in run(*command, timeout=LONG_TIMEOUT, ANVILMQ_URL=broker.url)
 
 
 def test_guide_lists_every_unsupported_member():

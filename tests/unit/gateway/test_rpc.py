@@ -68,6 +68,8 @@ async def test_server_info_lists_supported_features(harness) -> None:
         "job_history",
         "parent_ids",
         "priority_filters",
+        "ranges",
+        "child_removal",
         "acknowledged_reports",
     ]
 

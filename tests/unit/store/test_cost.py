@@ -370,6 +370,16 @@ def flow_workload(store: StoreDriver) -> Iterator[str]:
     assert store.exists(needing["old"])
     store.settle(*map(complete, store.claim(1, "kept")))
     yield "keep a child for its parent"
+    headers, queue = {"anvilmq-expendable": "true"}, "expendable"
+    bad = node("bad", on_failure=4, headers=headers, policy=policy(keep_failed=0), queue=queue)
+    blocked = add_flow(store, node("blocked", node("good", queue=queue), bad, queue=queue))
+    running = {item.name: item for item in store.claim(2, queue)}
+    store.settle(complete(running["good"]), fail(running["bad"], non_retryable=True))
+    store.send(DeleteJob(blocked["good"], keep_for_parent=True))
+    store.send(Trim([], [blocked["bad"].number]))
+    assert (store.exists(blocked["good"]), store.exists(blocked["bad"])) == (True, False)
+    store.send(DeleteJob(blocked.ref))
+    yield "remove children that a parent needs"
     for query in flow_queries(flow.ref):
         store.query(query)
     yield "query flows"

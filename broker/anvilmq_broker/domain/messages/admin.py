@@ -97,10 +97,11 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
             promote sleeping handlers.
         older_than_ms: The minimum age for CLEAN.
         include_started: Whether DRAIN also removes jobs that have started before.
-        remove_parents: Whether DRAIN also removes the parents in the queue that it would otherwise make runnable.
+        remove_parents: Whether to also remove the parents in the queue that would otherwise become runnable.
         remove_schedulers: Whether OBLITERATE also deletes the queue's schedulers.
         include_ids: Whether to list the removed jobs in the result.
         failed_in: If set, REDRIVE applies only to the follow-up jobs of failures in this queue.
+        keep_for_parent: Whether to put off removing the children whose outcomes their parents may still read.
     """
 
     action: BulkAction
@@ -118,6 +119,7 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
     remove_schedulers: bool = False
     include_ids: bool = False
     failed_in: str = ""
+    keep_for_parent: bool = False
 
 
 class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):

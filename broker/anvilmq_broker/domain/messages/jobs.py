@@ -76,6 +76,7 @@ class DeleteJob(msgspec.Struct, frozen=True, array_like=True, tag=23):
     force: bool = False
     allow_missing: bool = False
     allowed: list[str] | None = None
+    keep_for_parent: bool = False
 
 
 class DeletedJobs(msgspec.Struct, frozen=True, array_like=True, tag=120):
@@ -270,6 +271,8 @@ class JobFilter(Value, frozen=True):
     worker_id: str = ""
     custom_id: str = ""
     prioritized: bool | None = None
+    priority: int | None = None
+    due_before_ms: int = 0
 
 
 class ListJobs(msgspec.Struct, frozen=True, array_like=True, tag=52):
@@ -278,6 +281,7 @@ class ListJobs(msgspec.Struct, frozen=True, array_like=True, tag=52):
     Attributes:
         after_finished_ms: When the job numbered `after` finished, or 0 if it had not. Orders by finish time use it.
         group_errors: Summarize retrying and failed jobs instead of listing jobs.
+        skip: Number of matching jobs to leave out at the start of the page.
     """
 
     filter: JobFilter
@@ -291,6 +295,7 @@ class ListJobs(msgspec.Struct, frozen=True, array_like=True, tag=52):
     after_finished_ms: int = 0
     previews: bool = False
     group_errors: bool = False
+    skip: int = 0
 
 
 class ErrorGroup(msgspec.Struct, array_like=True):
@@ -316,6 +321,7 @@ class JobPage(msgspec.Struct, frozen=True, array_like=True, tag=152):
     total_is_capped: bool = False
     next_finished_ms: int = 0
     error_groups: list[ErrorGroup] = []
+    skipped: int = 0
 
 
 class ListJobLogs(msgspec.Struct, frozen=True, array_like=True, tag=53):

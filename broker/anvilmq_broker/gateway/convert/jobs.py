@@ -32,8 +32,8 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
     for index, state in enumerate(message.states):
         if int(state) not in _STATES:
             raise invalid(f"filter.states[{index}]", "must be a valid job state")
-    for field in ("created_after_at_ms", "created_before_at_ms", "finished_before_at_ms", "finished_after_at_ms"):
-        validate.instant(getattr(message, field), f"filter.{field}")
+    for bound in ("created_after", "created_before", "finished_before", "finished_after", "due_before"):
+        validate.instant(getattr(message, f"{bound}_at_ms"), f"filter.{bound}_at_ms")
     return JobFilter(
         queue=message.queue,
         states=[State(state) for state in message.states],
@@ -53,6 +53,8 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
         error_group=validate.text(message.error_group, "filter.error_group", limits.MAX_REASON_BYTES),
         retrying=message.retrying,
         prioritized=message.prioritized if message.HasField("prioritized") else None,
+        priority=message.priority if message.HasField("priority") else None,
+        due_before_ms=message.due_before_at_ms,
         finished_after_ms=message.finished_after_at_ms,
         worker_id=validate.name(message.worker_id, "filter.worker_id") if message.worker_id else "",
         custom_id=validate.plain_text(message.custom_id, "filter.custom_id", limits.MAX_KEY_BYTES),

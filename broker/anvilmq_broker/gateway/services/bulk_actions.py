@@ -109,7 +109,14 @@ async def clean_queue(context: Context, call: Call, request: queue_pb.CleanQueue
         prioritized=request.prioritized if request.HasField("prioritized") else None,
     )
     age_ms = validate.duration(request.older_than_ms, "older_than_ms")
-    command = BulkBatch(BulkAction.CLEAN, job_filter, older_than_ms=age_ms, include_ids=request.include_ids)
+    command = BulkBatch(
+        BulkAction.CLEAN,
+        job_filter,
+        older_than_ms=age_ms,
+        include_ids=request.include_ids,
+        remove_parents=request.remove_parents,
+        keep_for_parent=request.keep_for_parent,
+    )
     result, page = await _run(context, call, request, command)
     return queue_pb.CleanQueueResponse(
         removed_count=result.changed, removed_ids=result.ids, **_skip_fields(result), **page
@@ -125,6 +132,7 @@ async def obliterate_queue(
         _queue_filter(call, request, []),
         force=request.force,
         remove_schedulers=request.remove_schedulers,
+        keep_for_parent=request.keep_for_parent,
     )
     if request.confirm != request.queue:
         raise Rejected(Rejection("CONFIRMATION_MISMATCH", f"must be the queue's name, {request.queue!r}", "confirm"))

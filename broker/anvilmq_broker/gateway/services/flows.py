@@ -213,11 +213,12 @@ async def get_children_values(
     ref = await jobs.find_ref(context, call, request.job_id)
     page = await context.query(GetChildren(ref, size, after), ChildPage)
     return pb.GetChildrenValuesResponse(
-        children=[_child(child) for child in page.children], next_page_token=context.pages.token(request, page.next)
+        children=[_child(child, with_value=not request.omit_values) for child in page.children],
+        next_page_token=context.pages.token(request, page.next),
     )
 
 
-def _child(child: Child) -> pb.ChildValue:
+def _child(child: Child, *, with_value: bool) -> pb.ChildValue:
     message = pb.ChildValue(
         key=child.key,
         job_id=format_job_id(child.ref),
@@ -227,7 +228,7 @@ def _child(child: Child) -> pb.ChildValue:
         custom_id=child.custom_id,
     )
     if child.state == State.COMPLETED:
-        message.value = child.value
+        message.value = child.value if with_value else b""
         message.value_content_type = child.value_content_type or JSON
     elif child.finish_reason:
         message.finish_reason = proto_enum(child.finish_reason)

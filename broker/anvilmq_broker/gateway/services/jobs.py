@@ -30,6 +30,7 @@ from anvilmq_broker.domain.messages.jobs import (
     RetryJob,
     WaitJob,
 )
+from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import TERMINAL, State
 from anvilmq_broker.gateway import limits, status, validate
 from anvilmq_broker.gateway.context import Call, Context
@@ -243,16 +244,21 @@ async def list_jobs(context: Context, call: Call, request: pb.ListJobsRequest) -
         after_finished_ms=after_finished_ms,
         previews=request.include_previews,
         group_errors=request.group_errors,
+        skip=validate.number(request.skip, "skip", 0, limits.MAX_INTEGER),
     )
     page = await context.query(query, JobPage)
     now_ms = context.clock.wall_ms()
     position = (page.next, page.next_finished_ms) if has_time and page.next else page.next
+    jobs = [job_message(record, now_ms, full=full) for record in page.jobs]
+    for job in jobs if request.omit_payloads else ():
+        job.data = job.result = b""
     return pb.ListJobsResponse(
-        jobs=[job_message(record, now_ms, full=full) for record in page.jobs],
+        jobs=jobs,
         error_groups=map(error_group_message, page.error_groups),
         next_page_token=context.pages.token(request, position),
         total=page.total,
         total_is_capped=page.total_is_capped,
+        skipped=page.skipped,
     )
 
 
@@ -261,6 +267,10 @@ async def list_job_logs(context: Context, call: Call, request: pb.ListJobLogsReq
     size = validate.page_size(request.page_size)
     after = context.pages.position(request, int) or 0
     ref = await find_ref(context, call, request.job_id)
+    if request.HasField("skip"):
+        skip = validate.number(request.skip, "skip", 0, limits.MAX_INTEGER)
+        lines = (await context.query(ListJobLogs(ref, retention.LOG_LINES_KEPT, after), LogPage)).lines
+        return pb.ListJobLogsResponse(lines=map(log_line_message, lines[skip : skip + size]), total=len(lines))
     page = await context.query(ListJobLogs(ref, size, after), LogPage)
     return pb.ListJobLogsResponse(
         lines=[log_line_message(line) for line in page.lines], next_page_token=context.pages.token(request, page.next)
@@ -311,7 +321,7 @@ async def delete_job(context: Context, call: Call, request: pb.DeleteJobRequest)
         if request.allow_missing and error.rejection.reason == "JOB_NOT_FOUND":
             return pb.DeleteJobResponse()
         raise
-    command = DeleteJob(ref, request.force, request.allow_missing, call.allowed)
+    command = DeleteJob(ref, request.force, request.allow_missing, call.allowed, request.keep_for_parent)
     result = await context.submit(command, DeletedJobs, call.source)
     return pb.DeleteJobResponse(deleted_count=result.count)
 

@@ -35,7 +35,7 @@ def list_jobs(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPa
     counting = query.after is None and not query.skip_total
     known = _known_total(cache, query.filter) if counting else 0
     selected: list[Candidate] = []
-    total, last = 0, None
+    total, skipped, last = 0, 0, None
     more = capped = False
     for scanned, job in enumerate(_with_payloads(db, query.filter, scan(cache, db, query, skip_empty=True))):
         if scanned == (query.scan_limit or filters.MAX_SCANNED_ROWS):
@@ -50,7 +50,9 @@ def list_jobs(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPa
             last = job
         if filters.matches(query.filter, job, job.labels, now_ms, job.details):
             total += 1
-            if not full:
+            if skipped < query.skip:
+                skipped += 1
+            elif not full:
                 selected.append(job)
     page = _annotate(db, query, selected, _load_page(cache, db, [job.number for job in selected], full=query.full))
     if len(page) < len(selected):
@@ -60,8 +62,8 @@ def list_jobs(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPa
     elif known is not None:
         total, capped = min(known, filters.MAX_SCANNED_ROWS), known > filters.MAX_SCANNED_ROWS
     if more and last is not None:
-        return JobPage(page, last.number, total, capped, last.finished_at_ms)
-    return JobPage(page, None, total, capped)
+        return JobPage(page, last.number, total, capped, last.finished_at_ms, skipped=skipped)
+    return JobPage(page, None, total, capped, skipped=skipped)
 
 
 def _group_errors(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPage:

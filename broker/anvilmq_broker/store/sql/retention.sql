@@ -58,6 +58,33 @@ WHERE id IN (SELECT :id FROM rows) AND state + 0 = :state AND pinned + 0 = 0
 AND coalesce(prune_at, CASE WHEN state = COMPLETED THEN keep_completed ELSE keep_failed END) IS NULL
 RETURNING id, queue_id;
 
+-- name: outcomes_in_use
+-- Select the finished children that do not block their parents, and whose results or errors those may still read.
+-- each: id int
+SELECT c.id FROM rows CROSS JOIN jobs AS c ON c.id = :id
+CROSS JOIN edges AS e ON e.child_id = c.id CROSS JOIN jobs AS p ON p.id = e.parent_id
+WHERE e.held = 0 AND (p.state + 0 < COMPLETED OR (p.state + 0 > COMPLETED AND c.state + 0 = COMPLETED));
+
+-- name: expire_jobs
+-- End the retention of finished jobs.
+-- each: id int
+UPDATE jobs SET
+    retain_completed_ms = CASE WHEN state = COMPLETED THEN 0 ELSE retain_completed_ms END,
+    retain_failed_ms = CASE WHEN state = COMPLETED THEN retain_failed_ms ELSE 0 END,
+    prune_at = finished_at, traits = traits | FLAG_OWN_RETENTION
+WHERE id IN (SELECT :id FROM rows) AND pinned + 0 = 0
+RETURNING id, queue_id;
+
+-- name: blocking_children
+-- Get the headers of the given failed children that have a retention of their own, block their parents and halt no group.
+-- each: id int
+SELECT c.id, b.headers FROM rows CROSS JOIN jobs AS c ON c.id = :id
+CROSS JOIN edges AS e ON e.child_id = c.id CROSS JOIN job_bodies AS b ON b.job_id = c.id
+WHERE e.policy = BLOCK_PARENT AND coalesce(c.prune_at, c.keep_failed) IS NOT NULL AND NOT EXISTS (
+    SELECT 1 FROM groups AS g
+    WHERE g.queue_id = c.queue_id AND g.group_id = c.group_id AND g.halted_at IS NOT NULL AND g.halted_by = c.id
+);
+
 -- name: delete_jobs
 -- Delete finished jobs. Foreign keys delete their related rows.
 -- each: id int

@@ -1,16 +1,23 @@
 // What all of the layer's classes have in common: their connection, their names and their handling of listeners.
+
 import { createHash } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { DEFAULT_PREFIX, toBrokerName } from "../common/names";
 import type { Untyped } from "../common/payloads";
-import { anything, type Check, ignored, text } from "../common/validation";
-import type * as settings from "../transport/settings";
+import { anything, type Check, callable, check, ignored, text } from "../common/validation";
+import * as settings from "../transport/settings";
+import { openShape, toCount } from "./input";
+import type { Telemetry } from "./telemetry";
 
 /** The client's connection options. The broker's address can also be given as `host` and `port`. */
 export interface ConnectionOptions extends settings.ConnectionOptions {
   host?: string;
   /** Defaults to 50051. */
   port?: number;
+  /** If false, a producer's calls are rejected almost at once during an outage. */
+  enableOfflineQueue?: boolean;
+  /** The `timeout` of a queue or flow producer. */
+  commandTimeout?: number;
   /** Options that only tune ioredis, such as `maxRetriesPerRequest`, have no effect. */
   [ioredisOption: string]: unknown;
 }
@@ -22,6 +29,7 @@ export interface QueueBaseOptions {
   blockingConnection?: boolean;
   skipVersionCheck?: boolean;
   skipWaitingForReady?: boolean;
+  telemetry?: Telemetry;
 }
 
 /** A map of listeners, as BullMQ declares it, converted to the map of arguments that Node's types use. */
@@ -32,32 +40,50 @@ export type EventsOf<Listeners> = {
 const REDIS_TUNING = new Set(
   `autoResendUnfulfilledCommands autoResubscribe commandTimeout connectTimeout connectionName disconnectTimeout
   enableAutoPipelining enableOfflineQueue enableReadyCheck family keepAlive lazyConnect maxRetriesPerRequest noDelay
-  reconnectOnError retryStrategy showFriendlyErrorStack skipVersionCheck`.split(/\s+/),
+  reconnectOnError retryStrategy showFriendlyErrorStack skipVersionCheck socketTimeout maxLoadingRetryTime
+  offlineQueue disableClientInfo`.split(/\s+/),
 );
-const MAX_NAME_LENGTH = 128;
+export const MAX_NAME_LENGTH = 128;
 
 export const BASE_FIELDS: Record<string, Check> = {
   connection: anything,
   prefix: anything,
+  telemetry: check("an object with a tracer and a contextManager", (value) => "tracer" in Object(value)),
+  jobsAddedMetricAttributes: anything,
   ...ignored("blockingConnection", "skipVersionCheck", "skipWaitingForReady"),
   // NestJS passes its own options along with BullMQ's.
   ...ignored("sharedConnection", "configKey", "forceDisconnectOnShutdown", "processors", "name"),
 };
-export const BASE_HINTS = { telemetry: "Remove it, and pass trace context in each job's headers option" };
+
+export const checkSettings = openShape(
+  { backoffStrategy: callable, repeatKeyHashAlgorithm: text },
+  { repeatStrategy: "Use a cron pattern or an interval" },
+);
 
 export function toConnection(connection: QueueBaseOptions["connection"]): settings.BaseOptions["connection"] {
   if (typeof connection !== "object" || connection === null) return connection;
   if (connection instanceof EventEmitter || "sendCommand" in connection) {
     throw new TypeError('connection: a Redis client cannot reach the broker. Use { url: "host:port" }.');
   }
-  const { host, port, ...others } = connection;
+  const { host, port, tls, ...others } = connection;
   // An application's settings often include empty credentials and the default database.
   const isUnused = (name: string, value: unknown) =>
-    REDIS_TUNING.has(name) || value === "" || (name === "db" && !Number(value));
+    REDIS_TUNING.has(name) || value === "" || value === false || (name === "db" && !Number(value));
   const options = Object.fromEntries(Object.entries(others).filter(([name, value]) => !isUnused(name, value)));
+  if (tls && (Object.keys(tls).length || !host || others.url)) {
+    throw new TypeError("connection.tls: unsupported option. Use an anvilmqs:// URL, with caFile for your own CA.");
+  }
   if (!host && !port) return options;
-  const address = host?.includes(":") ? `[${host}]` : (host ?? "localhost");
-  return { url: `${address}:${port ?? 50051}`, ...options };
+  const address = host?.includes(":") ? `[${host}]` : host || "localhost";
+  return { url: `${tls ? "anvilmqs://" : ""}${address}:${port || 50051}`, ...options };
+}
+
+/** Like `toConnection`, and also applies the ioredis options that limit how long a call waits. */
+export function toProducerConnection(connection: QueueBaseOptions["connection"]): settings.BaseOptions["connection"] {
+  const options = toConnection(connection);
+  if (typeof connection !== "object" || typeof options !== "object" || !options) return options;
+  const timeout = toCount(connection.commandTimeout || undefined, 1, settings.MAX_TIMEOUT_MS);
+  return { failFast: connection.enableOfflineQueue === false, timeout, ...options };
 }
 
 /** Returns a name that the broker accepts. If characters had to be replaced, a hash keeps it distinct from others. */

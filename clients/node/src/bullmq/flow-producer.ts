@@ -1,16 +1,18 @@
 import { randomUUID } from "node:crypto";
 import { EventEmitter } from "node:events";
 import type { Untyped } from "../common/payloads";
-import { anything, array, shape, text } from "../common/validation";
+import { anything, array, ignored, shape, text } from "../common/validation";
 import type { FlowNode } from "../producer/flow-nodes";
 import { FlowWriter, type StoredNode } from "../producer/flows";
 import { estimateSize, toFailurePolicy } from "../producer/job-options";
 import { type FlowQuery, readFlow } from "../queries/flows";
 import { Connection } from "../transport/connection";
 import { readSettings } from "../transport/settings";
-import { BASE_FIELDS, BASE_HINTS, emitSafely, type QueueBaseOptions, QueueName, toConnection } from "./client";
+import { BASE_FIELDS, emitSafely, type QueueBaseOptions, QueueName, toProducerConnection } from "./client";
+import { openShape } from "./input";
 import { Job } from "./job";
 import { type JobsOptions, type ParentOptions, toFailureOptions, toNodeKey, toSpec } from "./job-options";
+import { countAdded, type ProducerTelemetry, type Propagate, traceAdd } from "./telemetry";
 
 export interface FlowJob {
   name: string;
@@ -26,7 +28,10 @@ export interface FlowOpts {
   queuesOptions: Record<string, { defaultJobOptions?: JobsOptions }>;
 }
 
-export interface FlowProducerOptions extends QueueBaseOptions {}
+/** What applies to every node of a flow. */
+type Shared = Partial<FlowOpts> & { propagate: Propagate };
+
+export interface FlowProducerOptions extends QueueBaseOptions, ProducerTelemetry {}
 
 export interface FlowProducerListener {
   error: (error: Error) => void;
@@ -38,13 +43,13 @@ export interface JobNode {
 }
 
 // Bull Board creates a producer with a queue's options.
-const checkOptions = shape(
-  { ...BASE_FIELDS, defaultJobOptions: anything, streams: anything, skipMetasUpdate: anything, settings: anything },
-  { hints: BASE_HINTS },
-);
+const checkOptions = openShape({
+  ...BASE_FIELDS,
+  ...ignored("defaultJobOptions", "streams", "skipMetasUpdate", "settings"),
+});
 const checkNode = shape<FlowJob>(
-  { name: text, queueName: text, data: anything, prefix: anything, opts: anything, children: array },
-  { required: ["name", "queueName"] },
+  { name: anything, queueName: text, data: anything, prefix: anything, opts: anything, children: array },
+  { required: ["queueName"] },
 );
 
 export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
@@ -60,7 +65,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     super();
     checkOptions(options, "options");
     this.#options = options;
-    this.connection = new Connection(readSettings(toConnection(options.connection)));
+    this.connection = new Connection(readSettings(toProducerConnection(options.connection)));
     this.#writer = new FlowWriter(this.connection);
   }
 
@@ -73,13 +78,22 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   }
 
   async add(flow: FlowJob, options?: FlowOpts): Promise<JobNode> {
-    return this.#toJobNode(await this.#writer.add(this.#toRoot(flow, "flow", options)));
+    const attributes = { "bullmq.flow.name": flow?.name };
+    const operation = { queue: flow?.queueName, name: "addFlow", destination: flow?.queueName, attributes };
+    const root = await traceAdd(this.opts.telemetry, operation, (propagate) =>
+      this.#writer.add(this.#toRoot(flow, "flow", { ...options, propagate })),
+    );
+    return this.#toJobNode(root);
   }
 
   async addBulk(flows: FlowJob[]): Promise<JobNode[]> {
     array(flows, "flows");
-    const stored = await this.#writer.addBulk(flows.map((flow, index) => this.#toRoot(flow, `flows[${index}]`)));
-    return stored.map((root) => this.#toJobNode(root));
+    const attributes = { "bullmq.job.bulk.count": flows.length };
+    const operation = { queue: "", name: "addBulkFlows", destination: "", attributes };
+    const roots = await traceAdd(this.opts.telemetry, operation, (propagate) =>
+      this.#writer.addBulk(flows.map((flow, index) => this.#toRoot(flow, `flows[${index}]`, { propagate }))),
+    );
+    return roots.map((root) => this.#toJobNode(root));
   }
 
   /** BullMQ's type omits the undefined that is returned if the queue has no such job. */
@@ -104,9 +118,9 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     return this.close();
   }
 
-  #toRoot(flow: FlowJob, path: string, options?: FlowOpts): FlowNode {
+  #toRoot(flow: FlowJob, path: string, shared: Shared): FlowNode {
     const parent = flow?.opts?.parent;
-    const root = this.#toNode(flow, path, parent, options);
+    const root = this.#toNode(flow, path, parent, shared);
     // The root's ID makes resending safe.
     if (parent) root.parent = { id: parent.id, queue: QueueName.parse(parent.queue).brokerName };
     else root.onFailure = root.key = undefined;
@@ -114,15 +128,19 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   }
 
   /** Every node gets an ID before it is stored, so that its children can name it in their options. */
-  #toNode(flow: FlowJob, path: string, parent: ParentOptions | undefined, flowOptions: FlowOpts | undefined): FlowNode {
+  #toNode(flow: FlowJob, path: string, parent: ParentOptions | undefined, shared: Shared): FlowNode {
     checkNode(flow, path);
     const queue = new QueueName(flow.queueName, flow.prefix || this.opts.prefix);
-    const options = { ...flowOptions?.queuesOptions?.[flow.queueName]?.defaultJobOptions, ...flow.opts, parent };
+    const options = shared.propagate({
+      ...shared.queuesOptions?.[flow.queueName]?.defaultJobOptions,
+      ...flow.opts,
+      parent,
+    });
     const job = toSpec(queue, flow.name, flow.data, options, undefined, `${path}.opts`);
     job.customId ??= randomUUID();
     const self = { id: job.customId, queue: queue.qualifiedName };
     const children =
-      flow.children?.map((child, index) => this.#toNode(child, `${path}.children[${index}]`, self, flowOptions)) ?? [];
+      flow.children?.map((child, index) => this.#toNode(child, `${path}.children[${index}]`, self, shared)) ?? [];
     const size = children.reduce((total, child) => total + child.size, estimateSize(job));
     const onFailure = toFailurePolicy(toFailureOptions(options), `${path}.opts`);
     const node = { job, children, size, key: toNodeKey(queue, job.customId), onFailure };
@@ -132,6 +150,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
 
   #toJobNode({ jobId, node, children }: StoredNode): JobNode {
     const job = Job.load(this.#owner(this.#queues.get(node)), jobId, node.job);
+    countAdded(this.opts, [job], (error) => this.emit("error", error));
     return node.children.length ? { job, children: children.map((child) => this.#toJobNode(child)) } : { job };
   }
 

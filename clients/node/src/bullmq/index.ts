@@ -30,11 +30,27 @@ export {
   type JobNode,
 } from "./flow-producer";
 export { Job, type Job as MinimalJob, type JobJson, type JobState, type ParentKeys } from "./job";
+export type { JobType } from "./job-lists";
 export type { JobsOptions, KeepJobs, ParentOptions } from "./job-options";
-export { type JobType, Queue, type QueueListener, type QueueMeta, type QueueOptions } from "./queue";
+export { Queue, type QueueListener, type QueueMeta, type QueueOptions } from "./queue";
 export { QueueEvents, type QueueEventsListener, type QueueEventsOptions } from "./queue-events";
+export type { RepeatableJob } from "./repeatables";
 export type { SandboxedJob, SandboxedOptions } from "./sandbox";
 export type { JobSchedulerJson, JobSchedulerTemplateOptions, RepeatOptions } from "./schedulers";
+export {
+  type Attributes,
+  type AttributeValue,
+  type ContextManager,
+  type Exception,
+  type Meter,
+  type MetricOptions,
+  type Span,
+  SpanKind,
+  type SpanOptions,
+  type Telemetry,
+  type Time,
+  type Tracer,
+} from "./telemetry";
 export { type BackoffStrategy, type Processor, Worker, type WorkerListener, type WorkerOptions } from "./worker";
 
 export type BaseJobOptions = JobsOptions;
@@ -42,9 +58,8 @@ export type BulkJobOptions = JobsOptions;
 export type DefaultJobOptions = JobsOptions;
 export type RateLimiterOptions = { max: number; duration: number };
 export type ObliterateOpts = { force?: boolean; count?: number };
-/** The declarations of Bull Board and NestJS name these two types, which have no values here. */
+/** The declarations of Bull Board and NestJS name this type, which has no values here. */
 export type RedisClient = never;
-export type Telemetry = never;
 
 export const PRIORITY_LIMIT = 2 ** 21 - 1;
 

@@ -1,9 +1,13 @@
 import { randomUUID } from "node:crypto";
-import { anything, boolean, integer, milliseconds, shape } from "../common/validation";
+import type { Untyped } from "../common/payloads";
+import { anything, boolean, ignored, integer, milliseconds, shape, text } from "../common/validation";
 import type { JobFields } from "../jobs/base";
 import { type FlowNode, MAX_KEY_BYTES, withParent } from "../producer/flow-nodes";
 import * as client from "../producer/job-options";
-import { BASE_HINTS, escapeName, QueueName } from "./client";
+import { EXPENDABLE_HEADER } from "../transport/features";
+import { escapeName, MAX_NAME_LENGTH, QueueName } from "./client";
+import { openShape, toCount, toFlag, toNumber } from "./input";
+import type { RepeatOptions } from "./schedulers";
 
 export interface KeepJobs extends client.KeepJobs {
   /** BullMQ's batch size for removals, which has no effect here. */
@@ -32,10 +36,24 @@ export interface JobsOptions extends Omit<client.JobsOptions, "removeOnComplete"
   sizeLimit?: number;
   /** Set by the scheduler that created the job. */
   repeatJobKey?: string;
+  /** The time for which a scheduler created the job. */
+  prevMillis?: number;
+  /** Makes `queue.add` create a schedule, as in BullMQ 5. */
+  repeat?: RepeatOptions;
+  /** BullMQ 5's other name for `deduplication`. */
+  debounce?: client.DeduplicationOptions;
+  /** The trace context. With `omitContext`, the job does not continue its producer's trace. */
+  telemetry?: { metadata?: string; omitContext?: boolean };
 }
 
 /** The header that stores a job's options as they were given, because workers read them back from `job.opts`. */
 const OPTIONS_HEADER = "anvilmq-options";
+/** The header that stores a name that the broker does not accept, as JSON. */
+const NAME_HEADER = "anvilmq-name";
+/** The broker's name for a job whose name is empty. */
+export const UNNAMED = "(unnamed)";
+const MAX_ATTEMPTS = 1000;
+const MAX_KEPT_JOBS = 100_000;
 const FAILURE_OPTIONS = [
   "removeDependencyOnFailure",
   "failParentOnFailure",
@@ -43,56 +61,122 @@ const FAILURE_OPTIONS = [
   "ignoreDependencyOnFailure",
 ] as const;
 
-const checkOptions = shape<JobsOptions>(
+const checkOptions = openShape<JobsOptions>(
   {
     ...client.JOB_FIELDS,
     // These are checked after they have been converted.
-    jobId: anything,
-    removeOnComplete: anything,
-    removeOnFail: anything,
+    ...ignored("jobId", "removeOnComplete", "removeOnFail"),
+    ...ignored("repeatJobKey", "prevMillis", "repeat", "debounce"),
     removeDependencyOnFailure: boolean,
     timestamp: milliseconds,
     keepLogs: integer(0),
     stackTraceLimit: integer(0),
-    sizeLimit: integer(0, Number.MAX_SAFE_INTEGER),
-    repeatJobKey: anything,
+    sizeLimit: integer(0),
+    telemetry: shape({ metadata: anything, omitContext: anything }),
   },
-  { hints: { ...BASE_HINTS, repeat: "Use queue.upsertJobScheduler", debounce: "Use deduplication" } },
+  { group: "Use groupId" },
 );
+
+const toSize = (value: unknown) => toCount(value, 0);
+const toWholeMs = (value: unknown) => toCount(value, 0, Number.MAX_SAFE_INTEGER);
+const CONVERSIONS = new Map<string, (value: Untyped) => unknown>(
+  Object.entries({
+    attempts: (value: unknown) => toCount(value, 0, MAX_ATTEMPTS),
+    delay: toNumber,
+    timestamp: toWholeMs,
+    timeout: toWholeMs,
+    // In BullMQ, a job with a negative priority runs after those without one, and before all others.
+    priority: (value: unknown) => (Number(value) < 0 ? 1 : toNumber(value)),
+    keepLogs: toSize,
+    stackTraceLimit: toSize,
+    sizeLimit: toSize,
+    backoff: (value: Untyped) =>
+      value instanceof Object
+        ? { ...value, type: value.type ?? "fixed", delay: toWholeMs(value.delay) }
+        : toWholeMs(value === false ? undefined : value),
+    deduplication: (value: Untyped) =>
+      value instanceof Object
+        ? { ...value, id: typeof value.id === "number" ? String(value.id) : value.id, ttl: toWholeMs(value.ttl) }
+        : value || undefined,
+    ...Object.fromEntries(["lifo", ...FAILURE_OPTIONS].map((name) => [name, toFlag])),
+  }),
+);
+
+/** Converts options to the types and ranges that the client accepts. */
+function normalize(given: JobsOptions): JobsOptions {
+  const options: Record<string, unknown> = { ...given };
+  if (given.debounce) options.deduplication ??= given.debounce;
+  // Only `queue.add` acts on this option, and a job that has it is a scheduler's run.
+  if (options.repeat) options.repeat = undefined;
+  for (const name in options) {
+    const convert = CONVERSIONS.get(name);
+    if (convert) options[name] = convert(options[name]);
+  }
+  return options;
+}
 
 export function toRetention(option: JobsOptions["removeOnComplete"], path: string): client.Retention | undefined {
   if (option === undefined || option === null) return undefined;
   // A count of 0 removes the job like an age of 0, but it keeps the result in the event log.
-  const { limit: _, ...keep } = typeof option === "object" ? option : { limit: 0, count: option === true ? 0 : option };
-  if (keep.count === false || (typeof keep.count === "number" && keep.count < 0)) keep.count = undefined;
+  const given: Untyped = typeof option === "object" ? option : { count: option === true ? 0 : option };
+  const { limit: _, age, count, ...unknown } = given;
+  const isUnlimited = (value: unknown) => value === false || Number(value) < 0 || value === Infinity;
+  const keep = {
+    ...unknown,
+    age: isUnlimited(age) ? undefined : toNumber(age),
+    count: isUnlimited(count) ? undefined : toCount(count, 0, MAX_KEPT_JOBS),
+  };
   client.checkRetention(keep, path);
-  return keep as client.KeepJobs;
+  return keep;
+}
+
+/** Drops the settings that have no effect in BullMQ, and chooses the nearest mode for the others. */
+function toDeduplication(option: client.DeduplicationOptions): client.DeduplicationOptions {
+  const { id, ttl, replace, keepLastIfActive } = option;
+  if (keepLastIfActive || (replace && !ttl)) return { id, keepLastIfActive: true };
+  return ttl ? option : { id };
 }
 
 /** Builds the message for a job, with BullMQ's defaults. `extras` are stored along with the options. */
 export function toSpec(
   queue: QueueName,
-  name: string,
+  givenName: string,
   data: unknown,
-  options: JobsOptions,
+  given: JobsOptions,
   extras?: object,
   path = "options",
 ): client.Spec {
+  const options = normalize(given);
   checkOptions(options, path);
-  const { headers, labels, ...stored } = options;
-  const { jobId, attempts, backoff, timestamp, delay, deduplication, sizeLimit } = options;
+  const { headers: ownHeaders, labels, ...stored } = options;
+  const { jobId, attempts, backoff, timestamp, delay, sizeLimit, priority } = options;
+  const deduplication = options.deduplication && toDeduplication(options.deduplication);
   if (jobId) checkJobId(jobId, path);
+  const name = typeof givenName === "number" ? String(givenName) : (givenName ?? "");
+  if (name !== "") text(name, "name");
+  const isStorable = name && !/\p{Cc}/u.test(name) && Buffer.byteLength(name) <= MAX_NAME_LENGTH;
   const storedJson = JSON.stringify({ ...stored, ...extras });
-  const spec = client.toSpec(queue.brokerName, name, data === undefined ? {} : data, {
+  let headers = storedJson === "{}" ? ownHeaders : { ...ownHeaders, [OPTIONS_HEADER]: storedJson };
+  if (!isStorable) headers = { ...headers, [NAME_HEADER]: JSON.stringify({ name }) };
+  const failure = options.parent && toFailureOptions(options);
+  // BullMQ removes a failed child like any other job, and its parent then runs without it.
+  if (failure && !Object.values(failure).some(Boolean)) headers = { ...headers, [EXPENDABLE_HEADER]: "true" };
+  // Without a delay of its own, a debounced job would wait for its `ttl`.
+  const shortestDelay = deduplication?.replace ? 1 : 0;
+  const remainingDelay = Math.max(shortestDelay, timestamp && delay ? timestamp + delay - Date.now() : (delay ?? 0));
+  const brokerName = isStorable ? name : escapeName(name) || UNNAMED;
+  const spec = client.toSpec(queue.brokerName, brokerName, data === undefined ? {} : data, {
     ...options,
     jobId: jobId || undefined,
     attempts: attempts ?? 1,
     backoff: backoff ?? (attempts ? 0 : undefined),
-    // Without a delay of its own, a debounced job would wait for its `ttl`.
-    delay: timestamp && delay ? timestamp + delay - Date.now() : delay || (deduplication?.replace ? 1 : undefined),
+    delay: remainingDelay || undefined,
+    // BullMQ keeps prioritized and delayed jobs in order. The broker does the same for a job that can be replaced.
+    lifo: priority || remainingDelay > 0 || deduplication?.keepLastIfActive ? undefined : options.lifo,
+    deduplication,
     removeOnComplete: toRetention(options.removeOnComplete, `${path}.removeOnComplete`),
     removeOnFail: toRetention(options.removeOnFail, `${path}.removeOnFail`),
-    headers: storedJson === "{}" ? headers : { ...headers, [OPTIONS_HEADER]: storedJson },
+    headers,
   });
   if (sizeLimit && spec.data.length > sizeLimit) {
     throw new RangeError(`The size of job ${name} exceeds the limit ${sizeLimit} bytes`);
@@ -112,7 +196,7 @@ export function toRequest(
   const spec = toSpec(queue, name, data, options, undefined, path);
   const failure = toFailureOptions(options);
   if (!options.parent) return spec;
-  if (options.deduplication) throw new TypeError("Deduplication and parent options cannot be used together");
+  if (spec.deduplication) throw new TypeError("Deduplication and parent options cannot be used together");
   spec.customId ??= randomUUID();
   const parent = { id: options.parent.id, queue: QueueName.parse(options.parent.queue).brokerName };
   return withParent(spec, { ...failure, parent }, path, { key: toNodeKey(queue, spec.customId) });
@@ -136,7 +220,13 @@ export function toNodeKey(queue: QueueName, id: string): string {
 
 /** Returns the options that a job was added with. Jobs from other clients have only those that the broker reports. */
 export function readOptions({ headers, labels, maxAttempts, policy, priority, customId }: JobFields): JobsOptions {
-  const { [OPTIONS_HEADER]: json, [client.BACKOFF_HEADER]: _, ...otherHeaders } = headers ?? {};
+  const {
+    [OPTIONS_HEADER]: json,
+    [NAME_HEADER]: _name,
+    [EXPENDABLE_HEADER]: _expendable,
+    [client.BACKOFF_HEADER]: _backoff,
+    ...otherHeaders
+  } = headers ?? {};
   const attempts = maxAttempts ?? policy?.maxAttempts ?? 1;
   const options: JobsOptions = parseObject(json) ?? {
     ...(attempts > 1 && { attempts }),
@@ -148,7 +238,12 @@ export function readOptions({ headers, labels, maxAttempts, policy, priority, cu
   return options;
 }
 
-function parseObject(json: string | undefined): JobsOptions | undefined {
+/** Returns the name that a job was added with. */
+export function readName({ name, headers }: JobFields): string {
+  return parseObject(headers?.[NAME_HEADER])?.name ?? name;
+}
+
+function parseObject(json: string | undefined): Untyped {
   try {
     const value = json && JSON.parse(json);
     return value instanceof Object ? value : undefined;

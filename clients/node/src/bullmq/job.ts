@@ -30,9 +30,10 @@ import {
   readDependencies,
 } from "./dependencies";
 import { toFailedReason } from "./errors";
-import { type JobsOptions, readOptions } from "./job-options";
+import { type JobsOptions, readName, readOptions } from "./job-options";
 import type { Queue } from "./queue";
 import type { QueueEvents } from "./queue-events";
+import { countOutcome, type Telemetry } from "./telemetry";
 
 export type JobState = FinishedState | "active" | "delayed" | "prioritized" | "waiting" | "waiting-children";
 
@@ -71,7 +72,7 @@ export interface JobJson {
 /** The queue, worker or flow producer that created a job object. */
 export interface JobQueue extends JobOwner {
   readonly queueName?: QueueName;
-  readonly opts?: object;
+  readonly opts?: { name?: string; telemetry?: Telemetry };
   /** Takes another job for a caller that has finished one. Only workers have this. */
   getNextJob?(token: string, options: { block: boolean }): Promise<Job | undefined>;
 }
@@ -83,6 +84,8 @@ interface Stored {
   attempt?: Attempt;
 }
 
+/** Separates a worker's name from the rest of its ID, which is all that the broker stores with a job. */
+export const WORKER_NAME_SEPARATOR = ":w:";
 /** How long an event can take to arrive after its job has been removed. */
 const EVENT_GRACE_MS = 1000;
 const checkRetry = shape<RetryOptions>(
@@ -109,7 +112,7 @@ export class Job<
   parentKey: string | undefined;
   /** The ID of the scheduler that created the job. */
   repeatJobKey: string | undefined;
-  /** The name of the worker that is running the job. */
+  /** The name of the worker that started the job most recently. */
   processedBy: string | undefined;
   readonly #queue: QueueName;
 
@@ -124,11 +127,15 @@ export class Job<
     this.opts = { attempts: 0, ...others };
     if (backoff !== undefined)
       this.opts.backoff = typeof backoff === "number" ? { type: "fixed", delay: backoff } : backoff;
-    // A scheduled job's options can be passed to `add`, which does not accept `repeat`.
+    // A scheduled job's options can be passed to `add`, which must not create a schedule from them.
     if (stored && "repeat" in others) Object.defineProperty(this.opts, "repeat", { enumerable: false });
     this.repeatJobKey = repeatJobKey ?? (fields.scheduler || undefined);
     this.timestamp = options.timestamp || this.timestamp;
-    this.processedBy = attempt && (queue.opts as { name?: string }).name;
+    this.name = name;
+    this.processedBy = attempt ? queue.opts?.name : fields.workerId?.split(WORKER_NAME_SEPARATOR)[1];
+    // A delivery does not include the ID.
+    this.deduplicationId ??= options.deduplication?.id;
+    if (fields.tickAtMs) this.opts.prevMillis = fields.tickAtMs;
     if (options.parent) this.#setParent(options.parent, options);
     if (fields.state || attempt) {
       if (fields.state !== api.JobState.DELAYED) this.delay = 0;
@@ -140,8 +147,19 @@ export class Job<
       this.priority = options.priority ?? 0;
     }
     // In BullMQ, a worker fails such a job in an attempt of its own.
-    if (fields.finishReason === api.FinishReason.STALLED || fields.finishReason === api.FinishReason.CHILD_FAILED)
+    if (fields.finishReason === api.FinishReason.STALLED || fields.finishReason === api.FinishReason.CHILD_FAILED) {
       this.attemptsMade++;
+      this.attemptsStarted++;
+    }
+    const history = attempt?.history ?? fields;
+    if (history.state === STATES.completed) this.failedReason = describeFailure({ attempts: history.attempts });
+    // A manual retry clears the traces of the earlier run.
+    const startsSinceRetry = (history.starts ?? 0) - (history.startsBeforeRetry ?? 0);
+    if (history.startsBeforeRetry && !startsSinceRetry) this.processedOn = undefined;
+    const ownStarts = history.state === STATES.active || history.state === STATES.completed ? 1 : 0;
+    if (history.startsBeforeRetry && startsSinceRetry <= ownStarts && !(history.finishReason && !ownStarts)) {
+      this.failedReason = "";
+    }
     this.failedReason = toFailedReason(fields.finishReason, this.failedReason) || (undefined as Untyped);
     this.#limitStacktrace();
   }
@@ -204,7 +222,7 @@ export class Job<
     attempt?: Attempt,
   ): Job<Untyped, Untyped, Untyped, Untyped> {
     const data = fields.state || attempt ? undefined : decodeLeniently(fields.data, fields.contentType);
-    return new Job(queue, fields.name as string, data, readOptions(fields), undefined, { brokerId, fields, attempt });
+    return new Job(queue, readName(fields), data, readOptions(fields), undefined, { brokerId, fields, attempt });
   }
 
   get queueName(): string {
@@ -233,11 +251,21 @@ export class Job<
   }
 
   override async changeDelay(delay: number): Promise<void> {
-    if (!(await this.isDelayed())) {
+    const job = await this.read(api.JobView.BASIC);
+    if (job?.state !== STATES.delayed && !this.#isDue(job)) {
       const message = `Job ${this.id} is not in the delayed state. changeDelay`;
       throw new AnvilError({ code: status.FAILED_PRECONDITION, reason: "JOB_STATE", message });
     }
     await super.changeDelay(delay);
+  }
+
+  override async promote(): Promise<void> {
+    try {
+      await super.promote();
+    } catch (error) {
+      if (!hasReason(error, "JOB_STATE") || !this.#isDue(await this.read(api.JobView.BASIC))) throw error;
+      this.delay = 0;
+    }
   }
 
   override async remove(options?: { removeChildren?: boolean }): Promise<void> {
@@ -295,7 +323,7 @@ export class Job<
   async getDependencies(
     options: DependenciesOpts = {},
   ): Promise<Partial<Dependencies> & Partial<Record<`next${Capitalize<DependencyType>}Cursor`, number>>> {
-    return pageOf(await this.#dependencies(), options);
+    return pageOf(await this.#dependencies(Object.keys(options).length > 0 && !options.processed), options);
   }
 
   async getDependenciesCount(
@@ -318,7 +346,7 @@ export class Job<
 
   /** Deletes the children that have not finished, except for those that are running or have a running descendant. */
   async removeUnprocessedChildren(): Promise<void> {
-    for (const { jobId } of (await this.children()).filter((child) => !isFinished(child))) {
+    for (const { jobId } of (await this.children(true)).filter((child) => !isFinished(child))) {
       await this.connection.call("DeleteJob", { jobId, allowMissing: true }).catch((error) => {
         if (!hasReason(error, "JOB_ACTIVE")) throw error;
       });
@@ -375,22 +403,35 @@ export class Job<
     if (state === STATES.delayed && type === "fixed") this.delay = delay;
     if (state === STATES.delayed && type === "exponential") this.delay = delay * 2 ** (this.attemptsMade - 1);
     this.#limitStacktrace();
+    const meter = (this.owner as JobQueue).opts?.telemetry?.meter;
+    if (meter) countOutcome(meter, this, state === STATES.waiting ? "retried" : toJobState({ state, priority: 0 }));
+  }
+
+  protected override get keepsOutcomeForParent(): boolean {
+    return true;
   }
 
   protected override get keepLogLines(): number | undefined {
     return this.opts.keepLogs ? Math.min(this.opts.keepLogs, MAX_STORED_LINES) : undefined;
   }
 
-  protected override async children(): Promise<api.ChildValue[]> {
-    return (await super.children().catch(ignoreNotFound)) ?? [];
+  protected override async children(omitValues?: boolean): Promise<api.ChildValue[]> {
+    return (await super.children(omitValues).catch(ignoreNotFound)) ?? [];
   }
 
   protected override childKey(child: api.ChildValue): string {
     return childKey(child);
   }
 
-  async #dependencies(): Promise<Dependencies> {
-    return readDependencies(this.connection, await this.children());
+  /** Returns whether a job's delay has run out. In BullMQ, it then stays delayed until a worker is free. */
+  #isDue(job: api.Job | undefined): boolean {
+    const delay = Number(this.opts.delay);
+    // A promotion makes a job due earlier than its options say.
+    return job?.state === STATES.waiting && delay > 0 && job.dueAtMs >= job.createdAtMs + delay;
+  }
+
+  async #dependencies(omitValues = true): Promise<Dependencies> {
+    return readDependencies(this.connection, await this.children(omitValues));
   }
 
   async #fetchNext(token: string): Promise<Untyped[]> {

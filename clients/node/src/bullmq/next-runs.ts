@@ -1,13 +1,36 @@
+import { isDeepStrictEqual } from "node:util";
 import { status } from "@grpc/grpc-js";
 import { AnvilError, ignoreNotFound } from "../common/errors";
 import type { Untyped } from "../common/payloads";
 import * as api from "../generated/api";
+import type { Spec } from "../producer/job-options";
+import { readJob } from "../queries/lookup";
+import type { Connection } from "../transport/connection";
 import { Job, type JobQueue, type JobState } from "./job";
-import { readOptions } from "./job-options";
+import { readName, readOptions } from "./job-options";
 
 /** Returns whether BullMQ would have a delayed job for the scheduler. It has none while a run is waiting to start. */
 export function hasNextRun({ nextTickAtMs, lastState }: api.Scheduler): boolean {
   return nextTickAtMs > 0 && lastState !== api.JobState.WAITING;
+}
+
+/** Removes a scheduler's waiting run if it was made from an earlier definition, and returns whether it did. */
+export async function removeOutdatedRun(
+  connection: Connection,
+  scheduler: api.Scheduler,
+  spec: Spec,
+): Promise<boolean> {
+  const { name, lastJobId, lastState } = scheduler;
+  const run = lastState === api.JobState.WAITING ? await readJob(connection, lastJobId) : undefined;
+  if (!run || run.starts) return false;
+  const definitionOf = (job: Spec | api.Job) => [job.name, job.data.toString(), readOptions(job)];
+  if (isDeepStrictEqual(definitionOf(run), definitionOf(spec))) return false;
+  // Unlike a request for one ID, a filter cannot delete a run that has started or finished in the meantime.
+  const filter = {
+    ...{ queue: run.queue, scheduler: name, states: [api.JobState.WAITING] },
+    ...{ createdAfterAtMs: run.createdAtMs - 1, createdBeforeAtMs: run.createdAtMs + 1 },
+  };
+  return (await connection.collect("DeleteJobs", { filter }, (page) => [page.deletedCount])).some(Boolean);
 }
 
 /** A scheduler's next run. BullMQ stores it as a delayed job, whereas the broker creates the job only when it is due. */
@@ -20,7 +43,7 @@ export class NextRun extends Job<Untyped, Untyped, Untyped> {
     const createdAtMs = Math.min(Math.max(lastTickAtMs, updatedAtMs), nextTickAtMs || Infinity);
     const options = { repeatJobKey: name, ...readOptions(spec), delay: Math.max(0, nextTickAtMs - createdAtMs) };
     const fields = { ...spec, state: api.JobState.DELAYED, createdAtMs };
-    super(queue, spec.name, undefined, options, undefined, {
+    super(queue, readName(spec), undefined, options, undefined, {
       brokerId: `repeat:${options.repeatJobKey}:${nextTickAtMs}`,
       fields,
     });

@@ -1,20 +1,14 @@
 import type { Untyped } from "../common/payloads";
-import { anything, boolean, shape, text } from "../common/validation";
+import { boolean, ignored, text } from "../common/validation";
 import { type Event, EventKind, FinishReason, JobState } from "../generated/api";
 import type { JobProgress } from "../jobs/base";
 import { toStateName } from "../jobs/job";
 import { readJob } from "../queries/lookup";
 import { QueueEventsBase } from "../queues/events";
-import {
-  BASE_FIELDS,
-  BASE_HINTS,
-  type EventsOf,
-  emitSafely,
-  type QueueBaseOptions,
-  QueueName,
-  toConnection,
-} from "./client";
+import { BASE_FIELDS, type EventsOf, emitSafely, type QueueBaseOptions, QueueName, toConnection } from "./client";
 import { toFailedReason } from "./errors";
+import { openShape } from "./input";
+import { UNNAMED } from "./job-options";
 
 export interface QueueEventsOptions extends QueueBaseOptions {
   autorun?: boolean;
@@ -48,10 +42,12 @@ export interface QueueEventsListener<Result = Untyped> {
   "waiting-children": Listener;
 }
 
-const checkOptions = shape(
-  { ...BASE_FIELDS, autorun: boolean, lastEventId: text, blockingTimeout: anything },
-  { hints: BASE_HINTS },
-);
+const checkOptions = openShape({
+  ...BASE_FIELDS,
+  autorun: boolean,
+  lastEventId: text,
+  ...ignored("blockingTimeout", "defaultJobOptions", "streams", "skipMetasUpdate", "settings"),
+});
 
 function toCursor(lastEventId: string | undefined): string | undefined {
   if (lastEventId === "0" || lastEventId === "0-0") return "oldest";
@@ -138,7 +134,7 @@ export class QueueEvents<Result = Untyped> extends QueueEventsBase<EventsOf<Queu
   }
 
   protected override detailsOf(name: string, event: Event): object {
-    if (name === "added") return { name: event.name };
+    if (name === "added") return { name: event.name === UNNAMED ? "" : event.name };
     const details: Record<string, unknown> = { ...super.detailsOf(name, event) };
     if (name === "failed") details.failedReason = toFailedReason(event.finishReason, String(details.failedReason));
     const prev = previousStateOf(name, event);

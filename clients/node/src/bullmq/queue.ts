@@ -1,32 +1,39 @@
 import { ignoreNotFound } from "../common/errors";
 import type { Init } from "../common/payloads";
 import { decodeLeniently, type Untyped } from "../common/payloads";
-import { anything, array, boolean, ignored, oneOf, shape, text } from "../common/validation";
+import { anything, array, boolean, ignored, shape, text } from "../common/validation";
 import * as api from "../generated/api";
 import type { JobFields, JobProgress } from "../jobs/base";
 import { STATES } from "../jobs/job";
 import { POLICIES } from "../producer/schedulers";
+import { countJobs } from "../queries/listing";
 import { readChildren } from "../queries/lookup";
 import { QueueBase, type RetryJobsOptions } from "../queues/base";
 import { selectRange } from "../queues/ranges";
+import { missingFeature } from "../transport/features";
 import {
   BASE_FIELDS,
-  BASE_HINTS,
+  checkSettings,
   type EventsOf,
   emitSafely,
   escapeName,
   type QueueBaseOptions,
   QueueName,
-  toConnection,
+  toProducerConnection,
 } from "./client";
 import { childKey } from "./dependencies";
+import { openShape, toCount } from "./input";
 import { Job, type JobJson, type JobState, toJobState } from "./job";
-import { type JobsOptions, readOptions, toRequest, toSpec } from "./job-options";
-import { hasNextRun, NextRun } from "./next-runs";
+import { type JobType, readRange, toFilter, toTypes, type Upcoming } from "./job-lists";
+import { type JobsOptions, readName, readOptions, toRequest, toSpec } from "./job-options";
+import { hasNextRun, NextRun, removeOutdatedRun } from "./next-runs";
 import { toPrometheusText } from "./prometheus";
+import { type RepeatableJob, toRepeatableJob, toRepeatKey, toRepeatSchedule } from "./repeatables";
 import * as schedulers from "./schedulers";
+import { countAdded, jobAttributes, type ProducerTelemetry, recordCounts, traceAdd } from "./telemetry";
 
-export interface QueueOptions extends QueueBaseOptions {
+export interface QueueOptions extends QueueBaseOptions, ProducerTelemetry {
+  settings?: { repeatKeyHashAlgorithm?: string };
   defaultJobOptions?: JobsOptions;
   /** These two options have no effect. The broker has its own limit on stored events. */
   streams?: { events: { maxLen: number } };
@@ -50,11 +57,6 @@ export interface QueueMeta {
   paused?: boolean;
 }
 
-export type JobType = JobState | "wait" | "paused" | "repeat";
-
-/** A scheduler's next run, among the delayed jobs. */
-type Upcoming = { scheduler: api.Scheduler; dueAtMs: number };
-
 type DataOf<T> = 0 extends 1 & T ? T : T extends Job<infer Data, Untyped, Untyped> ? Data : T;
 type ResultOf<T, Default> = 0 extends 1 & T
   ? Default
@@ -63,49 +65,20 @@ type ResultOf<T, Default> = 0 extends 1 & T
     : Default;
 type NameOf<T, Default> = 0 extends 1 & T ? Default : T extends Job<Untyped, Untyped, infer Name> ? Name : Default;
 
-const MAX_SORTED_JOBS = 200;
+const LATEST_TIME_MS = Date.UTC(9999, 0);
 const NEXT_RUN_ID = /^repeat:(.+):\d+$/s;
-const ALL_TYPES: JobState[] = [
-  "active",
-  "completed",
-  "delayed",
-  "failed",
-  "prioritized",
-  "waiting",
-  "waiting-children",
-];
-const checkType = oneOf(...ALL_TYPES, "wait", "paused", "repeat");
-const checkOptions = shape(
-  {
-    ...BASE_FIELDS,
-    defaultJobOptions: anything,
-    ...ignored("streams", "skipMetasUpdate"),
-    settings: shape({}, { hints: { repeatStrategy: "Use a cron pattern or an interval" } }),
-  },
-  { hints: BASE_HINTS },
-);
+const checkOptions = openShape({
+  ...BASE_FIELDS,
+  defaultJobOptions: anything,
+  ...ignored("streams", "skipMetasUpdate"),
+  settings: checkSettings,
+});
 const checkObliterate = shape({ force: boolean, count: anything });
-const checkJob = shape({ name: text, data: anything, opts: anything });
+const checkJob = shape({ name: anything, data: anything, opts: anything });
 
-/** Returns the filter for one of BullMQ's lists. Jobs in a paused queue are waiting, so that list is always empty. */
-function toFilter(type: JobType): Init<api.JobFilter> | undefined {
-  checkType(type, "type");
-  if (type === "paused" || type === "repeat") return undefined;
-  if (type === "failed") return { states: [STATES.failed, STATES.cancelled] };
-  if (type !== "wait" && type !== "waiting" && type !== "prioritized") return { states: [STATES[type]] };
-  return { states: [STATES.waiting], prioritized: type === "prioritized" };
-}
-
-function toTypes(types: JobType | JobType[] | undefined): JobType[] {
-  const distinct = [...new Set([types ?? []].flat())];
-  return distinct.length ? distinct : ALL_TYPES;
-}
-
-/** Orders waiting jobs as they will run, given that they are listed by creation time. */
-function inRunOrder(jobs: api.Job[]): api.Job[] {
-  const isLifo = new Set(jobs.filter((job) => readOptions(job).lifo));
-  const ordered = [...[...isLifo].reverse(), ...jobs.filter((job) => !isLifo.has(job))];
-  return ordered.sort((a, b) => a.priority - b.priority);
+/** Positions often come from a query string. */
+function toPosition(position: number | undefined): number | undefined {
+  return toCount(position ?? undefined, -(2 ** 31));
 }
 
 export class Queue<
@@ -128,7 +101,7 @@ export class Queue<
   constructor(name: string, options: QueueOptions = {}) {
     checkOptions(options, "options");
     const queueName = new QueueName(name, options.prefix);
-    super(queueName.brokerName, toConnection(options.connection));
+    super(queueName.brokerName, toProducerConnection(options.connection));
     this.name = name;
     this.qualifiedName = queueName.qualifiedName;
     this.queueName = queueName;
@@ -157,25 +130,41 @@ export class Queue<
     return this.#backend;
   }
 
-  async add(name: Name, data: Data, options?: JobsOptions): Promise<Job<Data, Result, Name>> {
-    const job = await this.store(name, data, this.#withDefaults(options));
+  async add(name: Name, data: Data, ownOptions?: JobsOptions): Promise<Job<Data, Result, Name>> {
+    const options = this.#withDefaults(ownOptions);
+    const { repeat, jobId = repeat?.jobId } = options;
+    if (repeat) {
+      const key = toRepeatKey(name, repeat, jobId, this.opts.settings?.repeatKeyHashAlgorithm);
+      return this.#upsert(key, toRepeatSchedule(repeat, jobId), name, data, options);
+    }
+    const operation = { queue: this.name, name: "add", destination: `${this.name}.${name}` };
+    const job = await traceAdd(this.opts.telemetry, operation, async (propagate, span) => {
+      const added = await this.store(name, data, propagate(options));
+      span?.setAttributes(jobAttributes(added));
+      return added;
+    });
+    countAdded(this.opts, [job], (error) => this.emit("error", error));
     this.emit("waiting", job);
     return job;
   }
 
   async addBulk(jobs: { name: Name; data: Data; opts?: JobsOptions }[]): Promise<Job<Data, Result, Name>[]> {
     array(jobs, "jobs");
-    return this.storeBulk(jobs.map((job) => ({ ...job, opts: this.#withDefaults(job?.opts) })));
+    const attributes = { "bullmq.job.bulk.count": jobs.length };
+    const operation = { queue: this.name, name: "addBulk", destination: this.name, attributes };
+    const added = await traceAdd(this.opts.telemetry, operation, (propagate) =>
+      this.storeBulk(jobs.map((job) => ({ ...job, opts: propagate(this.#withDefaults(job?.opts)) }))),
+    );
+    countAdded(this.opts, added, (error) => this.emit("error", error));
+    return added;
   }
 
   /** @internal Adds a job without the default options. */
   async store(name: Name, data: Data, options: JobsOptions): Promise<Job<Data, Result, Name>> {
     const request = toRequest(this.queueName, name, data, options);
     const brokerId = await this.addOne(request);
-    return new Job(this, name, data, options, undefined, {
-      brokerId,
-      fields: "job" in request ? request.job : request,
-    });
+    const fields = "job" in request ? request.job : request;
+    return new Job(this, readName(fields) as Name, data, readOptions(fields), undefined, { brokerId, fields });
   }
 
   /** @internal */
@@ -202,16 +191,12 @@ export class Queue<
   }
 
   /** Returns the same range of each type's jobs. Ascending order is the order in which they run or finished. */
-  async getJobs(types?: JobType | JobType[], start = 0, end = -1, asc = false): Promise<Job<Data, Result, Name>[]> {
-    const lists = await Promise.all(toTypes(types).map((type) => this.#listType(type, start, end, asc)));
-    const jobs = lists
-      .flat()
-      .map((job) => ("jobId" in job ? this.toJob(job.jobId, job) : new NextRun(this, job.scheduler)));
-    return [...new Map(jobs.map((job) => [job.id, job])).values()];
+  getJobs(types?: JobType | JobType[], start = 0, end = -1, asc = false): Promise<Job<Data, Result, Name>[]> {
+    return this.#list(types, start, end, asc, api.JobView.FULL);
   }
 
   async getRanges(types: JobType[], start = 0, end = 1, asc = false): Promise<string[]> {
-    return (await this.getJobs(types, start, end, asc)).map(({ id }) => id);
+    return (await this.#list(types, start, end, asc, api.JobView.BASIC)).map(({ id }) => id);
   }
 
   async getJobCounts(...requested: JobType[]): Promise<Record<string, number>> {
@@ -230,30 +215,52 @@ export class Queue<
       ...{ failed: failed + cancelled, "waiting-children": waitingChildren },
       repeat: types.includes("repeat") ? await this.getJobSchedulersCount() : 0,
     };
-    return Object.fromEntries(types.map((type) => [type, counts[type] ?? 0]));
+    const selected = Object.fromEntries(types.map((type) => [type, counts[type] ?? 0]));
+    // BullMQ 5 also returns this count, which applications add to the waiting jobs. BullMQ 6 does not list it.
+    const hasPaused = types.includes("waiting") && !types.includes("paused");
+    return hasPaused ? Object.defineProperty(selected, "paused", { value: 0, writable: true }) : selected;
   }
 
   async getJobCountByTypes(...types: JobType[]): Promise<number> {
     return Object.values(await this.getJobCounts(...types)).reduce((total, count) => total + count, 0);
   }
 
-  /** With a timestamp, this counts only the jobs that are due by then, for which it reads every delayed job. */
-  override async getDelayedCount(timestamp?: number): Promise<number> {
-    if (timestamp === undefined) return super.getDelayedCount();
-    const [jobs, nextRuns] = await Promise.all([this.#summaries(STATES.delayed), this.#nextRuns()]);
-    return [...jobs, ...nextRuns].filter(({ dueAtMs }) => dueAtMs <= timestamp).length;
+  /** Returns the counts, and also records them with the `telemetry` option's meter. */
+  async recordJobCountsMetric(...types: JobType[]): Promise<Record<string, number>> {
+    const counts = await this.getJobCounts(...types);
+    recordCounts(this.opts.telemetry?.meter, this.name, counts);
+    return counts;
   }
 
-  /** Counts the waiting jobs at each priority, for which it reads every waiting job. */
+  /** With a timestamp, this counts only the jobs that are due by then, for which the broker examines all of them. */
+  override async getDelayedCount(timestamp?: number): Promise<number> {
+    if (timestamp === undefined) return super.getDelayedCount();
+    const dueBeforeAtMs = Math.max(1, Math.min(Math.floor(timestamp) + 1, LATEST_TIME_MS));
+    const filter = { queue: this.brokerName, states: [STATES.delayed], dueBeforeAtMs };
+    const isDue = ({ dueAtMs }: { dueAtMs: number }) => dueAtMs <= timestamp;
+    const [jobs, nextRuns] = await Promise.all([countJobs(this.connection, filter, isDue), this.#nextRuns()]);
+    return jobs + nextRuns.filter(isDue).length;
+  }
+
+  /** Counts the waiting jobs at each priority. For a priority above 0, the broker examines every waiting job. */
   async getCountsPerPriority(priorities: number[]): Promise<Record<string, number>> {
-    const jobs = await this.#summaries(STATES.waiting);
-    return Object.fromEntries(
-      priorities.map((wanted) => [wanted, jobs.filter(({ priority }) => priority === wanted).length]),
-    );
+    const { waiting = 0, prioritized } = await this.getJobCounts("waiting", "prioritized");
+    const counts: Record<string, number> = {};
+    for (const priority of new Set(priorities)) {
+      const filter = { queue: this.brokerName, states: [STATES.waiting], priority };
+      if (!priority || !prioritized) counts[priority] = priority ? 0 : waiting;
+      else counts[priority] = await countJobs(this.connection, filter, (job) => job.priority === priority);
+    }
+    return counts;
   }
 
   override async getJobLogs(id: string, start?: number, end?: number, asc?: boolean) {
-    return (await super.getJobLogs(id, start, end, asc).catch(ignoreNotFound)) ?? { logs: [], count: 0 };
+    return (
+      (await super.getJobLogs(id, toPosition(start), toPosition(end), asc).catch(ignoreNotFound)) ?? {
+        logs: [],
+        count: 0,
+      }
+    );
   }
 
   /** Returns a range of a job's completed or pending children. */
@@ -264,12 +271,12 @@ export class Queue<
     end: number,
   ): Promise<{ items: { id: string; v?: Untyped }[]; jobs: JobJson[]; total: number }> {
     const jobId = (await this.find(parentId, api.JobView.BASIC))?.jobId;
-    const all = jobId ? await readChildren(this.connection, jobId) : [];
+    const all = jobId ? await readChildren(this.connection, jobId, true) : [];
     const children = all.filter(({ state }) => (state === STATES.completed) === (type === "processed"));
     const result = { items: [] as { id: string; v?: Untyped }[], jobs: [] as JobJson[], total: children.length };
     for (const child of selectRange(children, start, end, true)) {
       const { job } = await this.connection.call("GetJob", { jobId: child.jobId });
-      result.items.push({ id: childKey(child), ...(type === "processed" && { v: decodeLeniently(child.value) }) });
+      result.items.push({ id: childKey(child), ...(type === "processed" && { v: decodeLeniently(job?.result) }) });
       if (job) result.jobs.push(this.toJob(job.jobId, job).asJSON());
     }
     return result;
@@ -340,7 +347,10 @@ export class Queue<
     // BullMQ does not remove the active jobs that a worker holds.
     const filter = type === "active" ? undefined : toFilter(type);
     await this.connection.require("job_controls", "priority_filters");
-    const pages = filter ? await this.cleanJobs(grace, limit ?? 0, { ...filter, includeIds: true }) : [];
+    if (filter) await this.#checkChildRemoval(filter);
+    const selection = { ...filter, includeIds: true, removeParents: true, keepForParent: true };
+    const [olderThanMs = grace, count = limit] = [toCount(grace, 0, Date.now()), toCount(limit ?? 0, 0)];
+    const pages = filter ? await this.cleanJobs(olderThanMs, count, selection) : [];
     const ids = pages.flatMap(({ removedIds }) => removedIds);
     this.emit("cleaned", ids, type === "waiting" ? "wait" : type);
     return ids;
@@ -349,7 +359,23 @@ export class Queue<
   /** Removes the queue's jobs, settings and schedulers. Removing active jobs requires `force`. */
   async obliterate(options: { force?: boolean; count?: number } = {}): Promise<void> {
     checkObliterate(options, "options");
+    await this.#checkChildRemoval({ states: [STATES.completed] });
     await this.removeEverything(options.force, true);
+  }
+
+  /** Has no effect, because the broker has no such key. */
+  async removeDeprecatedPriorityKey(): Promise<number> {
+    return 0;
+  }
+
+  /** Has no effect, because the broker limits its events itself. */
+  async trimEvents(_maxLength: number): Promise<number> {
+    return 0;
+  }
+
+  /** Has no effect, because every job is in some state. */
+  async removeOrphanedJobs(_count?: number, _limit?: number): Promise<number> {
+    return 0;
   }
 
   /** Returns the first run if it starts now. Otherwise, it describes the next run, which is not stored until it is due. */
@@ -360,21 +386,8 @@ export class Queue<
   ): Promise<Job<Data, Result, Name>> {
     text(id, "id");
     checkJob(template, "template");
-    const repeat = schedulers.normalize(repeatOptions);
-    // The schedule decides when each job runs, and each one has its own ID.
-    const options = { ...this.#withDefaults(template.opts), jobId: undefined, delay: undefined };
-    const job = toSpec(this.queueName, template.name ?? id, template.data ?? {}, options, { repeat, repeatJobKey: id });
-    const name = schedulers.toSchedulerName(this.queueName, id);
-    const existing = await this.findScheduler(name);
-    const { schedule, runsNow } = schedulers.toUpdatedSchedule(repeat, existing);
-    const concurrencyPolicy = POLICIES[repeat.concurrencyPolicy ?? "coalesce"];
-    const { scheduler } = await this.storeScheduler(name, { schedule, job, concurrencyPolicy });
-    if (runsNow) {
-      // Replicas that start together use the same key, and so add only one run.
-      const runKey = `first-after-${existing?.updatedAtMs ?? 0}`;
-      return this.toJob((await this.connection.call("TriggerScheduler", { name, runKey })).jobId, job);
-    }
-    return new NextRun(this, scheduler as api.Scheduler);
+    const { name = id, data, opts } = template;
+    return this.#upsert(id, schedulers.normalize(repeatOptions), name ?? id, data ?? {}, this.#withDefaults(opts));
   }
 
   async getJobScheduler(id: string): Promise<schedulers.JobSchedulerJson<Data> | undefined> {
@@ -394,6 +407,20 @@ export class Queue<
     return name !== undefined;
   }
 
+  /** Lists the schedulers in BullMQ 5's format, whichever method created them. */
+  async getRepeatableJobs(start?: number, end?: number, asc?: boolean): Promise<RepeatableJob[]> {
+    return (await this.getJobSchedulers(start, end, asc)).map(toRepeatableJob);
+  }
+
+  /** Removes the schedule that `add` created from the same name, `repeat` option and `jobId`. */
+  removeRepeatable(name: Name, repeat: schedulers.RepeatOptions, jobId = repeat.jobId): Promise<boolean> {
+    return this.removeJobScheduler(toRepeatKey(name, repeat, jobId, this.opts.settings?.repeatKeyHashAlgorithm));
+  }
+
+  removeRepeatableByKey(key: string): Promise<boolean> {
+    return this.removeJobScheduler(key);
+  }
+
   override close(): Promise<void> {
     this.closing ??= super.close();
     return this.closing;
@@ -407,8 +434,44 @@ export class Queue<
     return Job.load(this, brokerId, fields);
   }
 
+  protected override get keepsOutcomesForParents(): boolean {
+    return true;
+  }
+
+  async #upsert(
+    id: string,
+    repeat: schedulers.RepeatOptions,
+    jobName: string,
+    data: unknown,
+    template: JobsOptions,
+  ): Promise<Job<Data, Result, Name>> {
+    // The schedule decides when each job runs, and each one has its own ID.
+    const { jobId, delay, timestamp, deduplication, debounce, parent, ...options } = template;
+    const job = toSpec(this.queueName, jobName, data, options, { repeat, repeatJobKey: id });
+    const name = schedulers.toSchedulerName(this.queueName, id);
+    const existing = await this.findScheduler(name);
+    const { schedule, runsNow } = schedulers.toUpdatedSchedule(repeat, existing);
+    const concurrencyPolicy = POLICIES[repeat.concurrencyPolicy ?? "coalesce"];
+    const { scheduler } = await this.storeScheduler(name, { schedule, job, concurrencyPolicy });
+    const wasRemoved = existing && (await removeOutdatedRun(this.connection, existing, job));
+    if (!runsNow && !(wasRemoved && schedulers.hasSameTiming(repeat, existing))) {
+      return new NextRun(this, scheduler as api.Scheduler);
+    }
+    // Replicas that start together use the same key, and so add only one run.
+    const runKey = runsNow ? `first-after-${existing?.updatedAtMs ?? 0}` : `instead-of-${existing?.lastJobId}`;
+    return this.toJob((await this.connection.call("TriggerScheduler", { name, runKey })).jobId, job);
+  }
+
+  /** An older broker would let parents run without their children, so it may remove only jobs that have no parent. */
+  async #checkChildRemoval(filter: Init<api.JobFilter>): Promise<void> {
+    if (await this.connection.supports("child_removal")) return;
+    const isChild = ({ parentIds }: api.Job) => parentIds.length > 0;
+    const children = await countJobs(this.connection, { ...filter, queue: this.brokerName }, isChild);
+    if (children) throw missingFeature("child_removal");
+  }
+
   #withDefaults(options: JobsOptions | undefined): JobsOptions {
-    const { jobId: _, ...defaults } = this.jobsOpts;
+    const { jobId: _jobId, repeat: _repeat, ...defaults } = this.jobsOpts;
     return { ...defaults, ...options };
   }
 
@@ -426,36 +489,22 @@ export class Queue<
       .map((scheduler) => ({ scheduler, dueAtMs: scheduler.nextTickAtMs }));
   }
 
-  #summaries(state: api.JobState): Promise<api.Job[]> {
-    return this.list({ filter: { states: [state] }, view: api.JobView.BASIC }, 0, -1);
-  }
-
-  async #listType(type: JobType, start: number, end: number, asc: boolean): Promise<(api.Job | Upcoming)[]> {
-    const filter = toFilter(type);
-    if (!filter) return [];
-    const isWaiting = filter.prioritized !== undefined;
-    if (isWaiting) await this.connection.require("priority_filters");
-    const query = { filter, byFinishTime: type === "completed" || type === "failed", skipTotal: true };
-    const nextRuns = type === "delayed" ? await this.#nextRuns() : [];
-    // The broker lists unfinished jobs by creation time, so only a list that is read whole can be put in run order.
-    const isWhole =
-      start < 0 ||
-      end < 0 ||
-      ((isWaiting || type === "delayed") && (await this.getJobCountByTypes(type)) <= MAX_SORTED_JOBS);
-    if (!isWhole) {
-      const [first, last] = [Math.max(0, start - nextRuns.length), end - nextRuns.length];
-      return [
-        ...nextRuns.slice(start, end + 1),
-        ...(last < first ? [] : await this.list({ ...query, oldestFirst: asc }, first, last)),
-      ];
-    }
-    const jobs = await this.list({ ...query, oldestFirst: true }, 0, -1);
-    if (type !== "delayed") return selectRange(isWaiting ? inRunOrder(jobs) : jobs, start, end, asc);
-    return selectRange(
-      [...jobs, ...nextRuns].sort((a, b) => a.dueAtMs - b.dueAtMs),
-      start,
-      end,
-      asc,
-    );
+  async #list(
+    types: JobType | JobType[] | undefined,
+    start: number,
+    end: number,
+    asc: boolean,
+    view: api.JobView,
+  ): Promise<Job<Data, Result, Name>[]> {
+    const read = async (type: JobType) => {
+      const nextRuns = type === "delayed" ? await this.#nextRuns() : [];
+      const count = () => this.getJobCountByTypes(type);
+      const list = { connection: this.connection, queue: this.brokerName, type, view, nextRuns, count };
+      return readRange(list, toPosition(start) ?? 0, toPosition(end) ?? -1, asc);
+    };
+    const jobs = (await Promise.all(toTypes(types).map(read)))
+      .flat()
+      .map((job) => ("jobId" in job ? this.toJob(job.jobId, job) : new NextRun(this, job.scheduler)));
+    return [...new Map(jobs.map((job) => [job.id, job])).values()];
   }
 }

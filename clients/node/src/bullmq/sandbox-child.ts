@@ -34,14 +34,16 @@ async function run({ file, job, token }: NonNullable<ToChild["run"]>): Promise<O
       return reply.promise;
     };
   }
+  let isLoaded = false;
   try {
     const exported = (await import(pathToFileURL(file).href)).default;
     const processor = exported?.default ?? exported;
     if (typeof processor !== "function") throw new TypeError(`No function is exported in processor file ${file}`);
+    isLoaded = true;
     const value = await processor(job, token, signal);
     return { value: value === undefined ? value : JSON.parse(toJson(value, "result")) };
   } catch (error) {
-    return { error: toPlainError(error) };
+    return { error: toPlainError(error), isBroken: !isLoaded };
   }
 }
 

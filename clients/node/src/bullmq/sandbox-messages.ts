@@ -25,6 +25,8 @@ interface PlainError {
 export interface Outcome {
   value?: unknown;
   error?: PlainError;
+  /** The file failed to load. Node.js caches that failure, so the process or thread cannot be reused. */
+  isBroken?: boolean;
 }
 
 export interface ToChild {

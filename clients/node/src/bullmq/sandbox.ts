@@ -28,6 +28,8 @@ interface Child {
 
 /** Runs a processor file in a pool of processes or threads, each of which runs one job at a time. */
 export class Sandbox {
+  /** Bundlers try to include a program whose path they can work out from the call that starts it, and then fail. */
+  readonly #program = join(__dirname, "sandbox-child.js");
   readonly #file: string;
   readonly #children = new Set<Child>();
   readonly #idle = new Set<Child>();
@@ -46,8 +48,10 @@ export class Sandbox {
     this.#idle.delete(child);
     const onAbort = () =>
       child.send({ abort: { reason: signal.reason instanceof Error ? signal.reason.message : signal.reason } });
+    let isBroken = false;
     const finished = new Promise((resolve, reject) => {
       child.events.on("message", (message: FromChild) => {
+        isBroken ||= Boolean(message?.outcome?.isBroken);
         if (message?.call) void handleCall(child, job, message.call);
         else if (message?.outcome?.error) reject(fromPlainError(message.outcome.error));
         else if (message?.outcome) resolve(message.outcome.value);
@@ -61,7 +65,8 @@ export class Sandbox {
     } finally {
       signal.removeEventListener("abort", onAbort);
       child.events.removeAllListeners("message");
-      if (this.#children.has(child)) this.#idle.add(child);
+      if (isBroken) child.kill();
+      else if (this.#children.has(child)) this.#idle.add(child);
     }
   };
 
@@ -72,7 +77,7 @@ export class Sandbox {
   }
 
   #start(): Child {
-    const program = join(__dirname, "sandbox-child.js");
+    const program = this.#program;
     const { useWorkerThreads, workerThreadsOptions, workerForkOptions } = this.options;
     // A child cannot listen on its parent's debugging port.
     const execArgv = process.execArgv.filter((flag) => !flag.startsWith("--inspect"));

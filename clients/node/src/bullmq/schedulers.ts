@@ -4,15 +4,26 @@ import type * as api from "../generated/api";
 import { toTimestamp } from "../producer/job-options";
 import * as client from "../producer/schedulers";
 import { escapeName, type QueueName } from "./client";
-import { type JobsOptions, readOptions } from "./job-options";
+import { toCount, toNumber } from "./input";
+import { type JobsOptions, readName, readOptions } from "./job-options";
 import { hasNextRun } from "./next-runs";
 
 export interface RepeatOptions extends client.RepeatOptions {
   /** Also run once when the scheduler is created or its schedule changes. Intervals do so by default. */
   immediately?: boolean;
+  /** An older name for `pattern`. */
+  cron?: string;
+  /** The same as a `tz` of "UTC". */
+  utc?: boolean;
+  /** These identify a schedule that `queue.add` creates. */
+  key?: string;
+  jobId?: string;
+  /** BullMQ's own state, which has no effect here. */
+  count?: number;
+  prevMillis?: number;
 }
 
-export type JobSchedulerTemplateOptions = Omit<JobsOptions, "jobId" | "delay" | "deduplication">;
+export type JobSchedulerTemplateOptions = Omit<JobsOptions, "jobId" | "delay" | "deduplication" | "repeat">;
 
 export interface JobSchedulerJson<Data = Untyped> extends Omit<client.RepeatOptions, "concurrencyPolicy"> {
   key: string;
@@ -25,9 +36,6 @@ export interface JobSchedulerJson<Data = Untyped> extends Omit<client.RepeatOpti
   template?: { data?: Data; opts?: JobSchedulerTemplateOptions };
 }
 
-/** The options of a scheduled job. `repeat` is the schedule as it was given, with its dates as timestamps. */
-type ScheduledOptions = JobsOptions & { repeat?: RepeatOptions };
-
 /** BullMQ's scheduler IDs are unique only within a queue. */
 export function toSchedulerName(queue: QueueName, id: string): string {
   return escapeName(`${queue.brokerName}:${id}`);
@@ -35,7 +43,13 @@ export function toSchedulerName(queue: QueueName, id: string): string {
 
 /** Checks a schedule, and returns it in the form in which it is stored with the job. */
 export function normalize(repeat: RepeatOptions): RepeatOptions {
-  const { immediately, pattern, every, startDate, endDate, ...others } = repeat;
+  const { immediately, startDate, endDate, cron, utc, key, jobId, count, prevMillis, ...given } = repeat;
+  const [pattern, every] = [repeat.pattern || cron, toCount(repeat.every || undefined, 0, Number.MAX_SAFE_INTEGER)];
+  const others = {
+    ...given,
+    ...{ pattern: undefined, every: undefined, tz: given.tz || (utc ? "UTC" : undefined) },
+    ...{ limit: toCount(given.limit ?? undefined, 0), offset: toNumber(given.offset ?? undefined) },
+  };
   if (pattern && every) throw new TypeError("Both .pattern and .every options are defined for this repeatable job");
   if (!pattern && !every)
     throw new TypeError("Either .pattern or .every options must be defined for this repeatable job");
@@ -46,16 +60,16 @@ export function normalize(repeat: RepeatOptions): RepeatOptions {
   if (endDate && (toTimestamp(endDate) as number) < Date.now())
     throw new RangeError("End date must be greater than current timestamp");
   const dates = { startDate: toTimestamp(startDate || undefined), endDate: toTimestamp(endDate || undefined) };
-  return JSON.parse(JSON.stringify({ ...others, ...timing, ...dates, immediately }));
+  return JSON.parse(JSON.stringify({ ...others, ...timing, ...dates, immediately, key, jobId }));
 }
 
 export function readRepeat({ spec }: api.Scheduler): RepeatOptions | undefined {
-  return spec?.job ? (readOptions(spec.job) as ScheduledOptions).repeat : undefined;
+  return spec?.job ? readOptions(spec.job).repeat : undefined;
 }
 
 /** Converts a new schedule. If `runsNow` is set, the caller triggers the first run, and the schedule covers the rest. */
 export function toSchedule(repeat: RepeatOptions, now: number): { schedule: Init<api.Schedule>; runsNow: boolean } {
-  const { immediately, ...options } = repeat;
+  const { immediately, key, jobId, ...options } = repeat;
   const { every, offset, limit, tz } = options;
   const start = toTimestamp(options.startDate);
   const runsNow = every ? (start ? start <= now : !offset) : Boolean(immediately);
@@ -88,9 +102,16 @@ export function toUpdatedSchedule(
   return { schedule: schedule.everyMs ? { ...schedule, offsetMs, startAtMs } : schedule, runsNow: false };
 }
 
+/** Returns whether an upsert leaves the times of the runs unchanged. */
+export function hasSameTiming(repeat: RepeatOptions, existing: api.Scheduler): boolean {
+  const { every, pattern, tz } = readRepeat(existing) ?? {};
+  return every ? every === repeat.every : pattern === repeat.pattern && tz === repeat.tz;
+}
+
 export function fromScheduler(scheduler: api.Scheduler): JobSchedulerJson {
-  const { name, next, template, offset, iterationCount, ...stored } = client.fromScheduler(scheduler);
-  const { repeat, repeatJobKey, ...opts }: ScheduledOptions = readOptions(scheduler.spec?.job ?? {});
+  const name = readName(scheduler.spec?.job ?? { name: scheduler.name });
+  const { next, template, offset, iterationCount, ...stored } = client.fromScheduler(scheduler);
+  const { repeat, repeatJobKey, ...opts } = readOptions(scheduler.spec?.job ?? {});
   const { pattern, every, tz, limit, startDate, endDate } = repeat ?? stored;
   const hasTriggeredRun = repeat ? toSchedule(repeat, scheduler.createdAtMs).runsNow : false;
   const hasData = JSON.stringify(template.data) !== "{}";

@@ -1,13 +1,13 @@
 import type { AnvilError } from "../common/errors";
 import type { Untyped } from "../common/payloads";
-import { anything, boolean, callable, check, duration, ignored, shape } from "../common/validation";
+import { boolean, check, duration, ignored } from "../common/validation";
 import type { Attempt } from "../jobs/attempt";
 import type { JobFields, JobProgress } from "../jobs/base";
 import { type AnyProcessor, WorkerBase } from "../worker/base";
 import { type WorkerOptions as ClientOptions, WORKER_FIELDS } from "../worker/options";
 import {
   BASE_FIELDS,
-  BASE_HINTS,
+  checkSettings,
   type EventsOf,
   emitSafely,
   type QueueBaseOptions,
@@ -15,9 +15,11 @@ import {
   toConnection,
 } from "./client";
 import { RateLimitError, UnrecoverableError } from "./errors";
-import { Job } from "./job";
+import { openShape, toCount, toNumber } from "./input";
+import { Job, WORKER_NAME_SEPARATOR } from "./job";
 import { type KeepJobs, toRetention } from "./job-options";
 import { Sandbox, type SandboxedOptions } from "./sandbox";
+import { traceRun } from "./telemetry";
 
 export type Processor<
   Data = Untyped,
@@ -86,29 +88,40 @@ const DEFAULTS = {
 const MIN_LEASE_MS = 1000;
 const MAX_LEASE_MS = 3_600_000;
 const MAX_STALLS = 100;
+const MAX_CONCURRENCY = 10_000;
+const MAX_STORED_NAME_BYTES = 64;
 const MAX_CLAIM_WAIT_MS = 60_000;
 
 const positive = check("greater than 0", (value) => typeof value === "number" && value > 0);
-const checkOptions = shape(
-  {
-    ...BASE_FIELDS,
-    ...WORKER_FIELDS,
-    ...ignored("prefix", "removeOnComplete", "removeOnFail", "workerForkOptions", "workerThreadsOptions"),
-    ...ignored("metrics", "skipStalledCheck", "lockRenewTime", "runRetryDelay", "maximumRateLimitDelay"),
-    // Applications often give one object to both a queue and its worker.
-    ...ignored("defaultJobOptions", "streams", "skipMetasUpdate"),
-    lockDuration: duration,
-    maxStalledCount: check("greater or equal than 0", (value) => typeof value === "number" && value >= 0),
-    useWorkerThreads: boolean,
-    drainDelay: positive,
-    stalledInterval: positive,
-    settings: shape(
-      { backoffStrategy: callable, repeatKeyHashAlgorithm: anything },
-      { hints: { repeatStrategy: "Use a cron pattern or an interval" } },
-    ),
-  },
-  { hints: BASE_HINTS },
-);
+const checkOptions = openShape({
+  ...BASE_FIELDS,
+  ...WORKER_FIELDS,
+  ...ignored("prefix", "removeOnComplete", "removeOnFail", "workerForkOptions", "workerThreadsOptions"),
+  ...ignored("metrics", "skipStalledCheck", "lockRenewTime", "runRetryDelay", "maximumRateLimitDelay"),
+  // Applications often give one object to both a queue and its worker.
+  ...ignored("defaultJobOptions", "streams", "skipMetasUpdate"),
+  lockDuration: duration,
+  maxStalledCount: check("greater or equal than 0", (value) => typeof value === "number" && value >= 0),
+  useWorkerThreads: boolean,
+  drainDelay: positive,
+  stalledInterval: positive,
+  settings: checkSettings,
+});
+
+/** Converts numeric strings, and uses the nearest allowed value for each count. */
+function normalize(options: WorkerOptions): WorkerOptions {
+  const { concurrency, limiter, lockDuration, maxStalledCount, stalledInterval, drainDelay } = options;
+  const converted = {
+    concurrency: Number(concurrency) >= 1 ? toCount(Math.floor(Number(concurrency)), 1, MAX_CONCURRENCY) : concurrency,
+    limiter: limiter ? { ...limiter, max: toCount(limiter.max, 0), duration: toCount(limiter.duration, 0) } : undefined,
+    lockDuration: toNumber(lockDuration),
+    maxStalledCount: toNumber(maxStalledCount),
+    stalledInterval: toNumber(stalledInterval),
+    drainDelay: toNumber(drainDelay),
+  };
+  const entries = Object.entries({ ...options, ...converted });
+  return Object.fromEntries(entries.filter(([, value]) => value !== undefined));
+}
 
 function toClientOptions(options: WorkerOptions): ClientOptions {
   return {
@@ -148,6 +161,7 @@ export class Worker<
   readonly #options: WorkerOptions;
   readonly #sandbox: Sandbox | undefined;
   readonly #hasProcessor: boolean;
+  #pauseWaits = false;
 
   static RateLimitError(): Error {
     return new RateLimitError();
@@ -157,19 +171,26 @@ export class Worker<
   constructor(
     name: string,
     processor?: Processor<Data, Result, Name, Progress> | string | URL | null,
-    options: WorkerOptions = {},
+    givenOptions: WorkerOptions = {},
   ) {
+    const options = normalize(givenOptions);
     checkOptions(options, "options");
     if (!options.connection && !process.env.ANVILMQ_URL) throw new TypeError("Worker requires a connection");
     const queueName = new QueueName(name, options.prefix);
     const sandbox = processor && typeof processor !== "function" ? new Sandbox(processor, options) : undefined;
     const run = (sandbox?.run ?? (processor || undefined)) as AnyProcessor<Untyped> | undefined;
-    const { maxStartedAttempts } = options;
-    super(
-      queueName.brokerName,
-      run && maxStartedAttempts ? limitStarts(run, maxStartedAttempts) : run,
-      toClientOptions(options),
-    );
+    const { maxStartedAttempts, telemetry, name: workerName = "" } = options;
+    const limited = run && maxStartedAttempts ? limitStarts(run, maxStartedAttempts) : run;
+    const traced: typeof run =
+      limited && telemetry
+        ? (job, token, signal) => {
+            const attributes = { "bullmq.worker.id": this.id, "bullmq.worker.name": options.name };
+            return traceRun(telemetry, job, attributes, () => limited(job, token, signal));
+          }
+        : limited;
+    const isNameStored = /^\P{Cc}+$/u.test(workerName ?? "") && Buffer.byteLength(workerName) <= MAX_STORED_NAME_BYTES;
+    const idSuffix = isNameStored ? WORKER_NAME_SEPARATOR + workerName : "";
+    super(queueName.brokerName, traced, toClientOptions(options), idSuffix);
     this.name = name;
     this.qualifiedName = queueName.qualifiedName;
     this.queueName = queueName;
@@ -190,7 +211,13 @@ export class Worker<
   }
 
   override isRunning(): boolean {
-    return super.isRunning() && !this.isPaused();
+    return super.isRunning() && !(this.isPaused() && this.#pauseWaits);
+  }
+
+  /** As in BullMQ, the worker still counts as running if this does not wait for its jobs. */
+  override pause(doNotWaitActive = false): Promise<void> {
+    if (!this.isPaused()) this.#pauseWaits = !doNotWaitActive;
+    return super.pause(doNotWaitActive);
   }
 
   /** Starts the worker, and resolves when it has closed. */

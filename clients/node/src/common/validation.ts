@@ -49,13 +49,18 @@ export const textMap = check(
       .every(isText),
 );
 
-/**
- * Checks an options object, in which null is the same as unset. `hints` gives the replacement for options that only other
- * libraries support.
- */
+interface ShapeOptions<T> {
+  required?: (keyof T & string)[];
+  /** The replacement for each option that only other libraries support. */
+  hints?: Record<string, string>;
+  /** Is called instead of rejecting an option that has no hint. */
+  onUnknown?: (name: string, path: string) => void;
+}
+
+/** Checks an options object, in which null is the same as unset. */
 export function shape<T>(
   fields: Record<keyof T, Check>,
-  { required = [], hints = {} }: { required?: (keyof T & string)[]; hints?: Record<string, string> } = {},
+  { required = [], hints = {}, onUnknown }: ShapeOptions<T> = {},
 ): Check {
   const checks = new Map<string, Check>(Object.entries(fields));
   return (value, path) => {
@@ -64,11 +69,12 @@ export function shape<T>(
     for (const name in options) {
       if (options[name] === undefined || options[name] === null) continue;
       const checkField = checks.get(name);
-      if (!checkField) {
+      if (checkField) checkField(options[name], `${path}.${name}`);
+      else if (onUnknown && !Object.hasOwn(hints, name)) onUnknown(name, `${path}.${name}`);
+      else {
         const hint = Object.hasOwn(hints, name) ? hints[name] : `The options are ${[...checks.keys()].join(", ")}`;
         throw new TypeError(`${path}.${name}: unsupported option. ${hint}.`);
       }
-      checkField(options[name], `${path}.${name}`);
     }
     for (const name of required) {
       if (options[name] === undefined || options[name] === null) throw new TypeError(`${path}.${name}: is required`);

@@ -24,6 +24,7 @@ export interface Copy {
 /** How long after a copied job has finished the broker still recognizes it, even if it has been removed. */
 const RECEIPT_TTL_MS = 30 * 86_400_000;
 const JOBS_PER_READ = 250;
+export const TIMEOUT_WARNING = "BullMQ ignores the timeout option, but AnvilMQ fails an attempt that exceeds it";
 
 /** Copies the queue's jobs, except those in `excludedIds`. */
 export async function copyJobs(copy: Copy, excludedIds: Set<string>): Promise<void> {
@@ -85,13 +86,15 @@ async function readJob(copy: Copy, id: string, list: List): Promise<Spec | undef
   }
   if (logLines) report.omit("logs", id);
   if (job.progress) report.omit("progress", id);
-  if (job.opts.telemetry?.metadata) report.omit("trace context", id);
+  if (spec.policy?.attemptTimeoutMs) report.warn(TIMEOUT_WARNING, id);
   return { ...spec, runAtMs };
 }
 
 function convert(target: QueueName, job: bullmq.Job, hasFailed: boolean): Spec {
   const { attemptsMade: attempts, failedReason: message, stacktrace, repeatJobKey } = job;
-  const spec = toSpec(target, job.name, job.data, toOptions(job.opts), { jobId: job.opts.jobId, repeatJobKey });
+  const { jobId, deduplication, telemetry } = job.opts;
+  const extras = { jobId, repeatJobKey, deduplication, telemetry };
+  const spec = toSpec(target, job.name, job.data, toOptions(job.opts), extras);
   const failure = hasFailed ? { type: "Error", message, stack: stacktrace?.at(-1) } : undefined;
   return {
     ...spec,

@@ -97,7 +97,7 @@ async function copyQueue(copy: Copy): Promise<void> {
     source.queue.getCompletedCount(),
     source.readMeta(),
   ]);
-  if (completed) report.omit("completed jobs");
+  if (completed) report.omit("completed jobs. A job that is added with one of their IDs runs again");
   if (paused) report.omit("the pause. Call queue.pause if the queue must stay paused");
   if (concurrency) report.omit(`the global concurrency of ${concurrency}. Call queue.setGlobalConcurrency`);
   if (max) report.omit("the global rate limit. Call queue.setGlobalRateLimit");

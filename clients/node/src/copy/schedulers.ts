@@ -1,68 +1,88 @@
-// Copies BullMQ's job schedulers, so that each continues with the run that was due next.
+// Copies BullMQ's job schedulers and repeatable jobs, so that each continues with the run that was due next.
 import { status } from "@grpc/grpc-js";
 import type * as bullmq from "bullmq";
-import { toSpec } from "../bullmq/job-options";
-import { normalize, toSchedule, toSchedulerName } from "../bullmq/schedulers";
+import { type JobsOptions, toSpec } from "../bullmq/job-options";
+import { toRepeatKey, toRepeatSchedule } from "../bullmq/repeatables";
+import { normalize, type RepeatOptions, toSchedule, toSchedulerName } from "../bullmq/schedulers";
 import { AnvilError, ignoreNotFound } from "../common/errors";
 import type { Init } from "../common/payloads";
 import { ConcurrencyPolicy, type SchedulerSpec } from "../generated/api";
-import { type Copy, toOptions } from "./jobs";
+import { type Copy, TIMEOUT_WARNING, toOptions } from "./jobs";
 
-type Stored = bullmq.JobSchedulerJson;
+/** A scheduler or a repeatable job. */
+interface Stored {
+  key: string;
+  /** The schedule that the application gave, so that repeating its call leaves the copy's timing unchanged. */
+  repeat: RepeatOptions;
+  next: number;
+  /** Number of runs, including the upcoming one. */
+  count: number;
+}
 
 /** Returns the IDs of the jobs that BullMQ has added for upcoming runs. The broker's schedulers add those themselves. */
 export async function copySchedulers(copy: Copy): Promise<Set<string>> {
   const { source, report } = copy;
   const upcomingIds = new Set<string>();
-  for (let index = 0, count = await source.queue.getJobSchedulersCount(); index < count; index++) {
-    // They are read one at a time, because a repeatable job in the old format makes the whole call fail.
-    const [stored] = await source.queue.getJobSchedulers(index, index, true).catch((error: Error) => {
-      report.skip("schedulers", `number ${index + 1}`, error.message);
-      return [];
-    });
-    if (!stored) continue;
-    const upcomingId = `repeat:${stored.key}:${stored.next}`;
-    const upcoming = await source.queue.getJob(upcomingId);
-    // The last run of a scheduler that has ended is an ordinary job.
-    if (!upcoming || upcoming.attemptsMade || hasEnded(stored)) {
-      report.omit("schedulers that have ended", stored.key);
+  for (const [key, next] of await source.listSchedules()) {
+    const [scheduler, upcoming] = await Promise.all([source.readScheduler(key), source.readUpcoming(key, next)]);
+    if (!upcoming && !scheduler && isOldKey(key)) {
+      report.skip("schedulers", key, "its next run was not found. Add it again");
       continue;
     }
-    upcomingIds.add(upcomingId);
+    const given: RepeatOptions = scheduler ?? (upcoming?.opts as JobsOptions | undefined)?.repeat ?? {};
+    // The last run of a scheduler that has ended is an ordinary job.
+    if (!upcoming || upcoming.attemptsMade || hasEnded(given)) {
+      report.omit("schedulers that have ended", key);
+      continue;
+    }
+    upcomingIds.add(upcoming.id as string);
     try {
-      await addScheduler(copy, stored, convert(copy, stored, upcoming));
+      const stored = scheduler ? fromScheduler(scheduler, next) : fromRepeatable(key, upcoming.name, given, next);
+      const spec = convert(copy, stored, upcoming);
+      await addScheduler(copy, stored, spec);
+      if (spec.job?.policy?.attemptTimeoutMs) report.warn(TIMEOUT_WARNING, key);
     } catch (error) {
       if (error instanceof AnvilError && error.code !== status.INVALID_ARGUMENT) throw error;
-      report.skip("schedulers", stored.key, (error as Error).message);
+      report.skip("schedulers", key, (error as Error).message);
     }
   }
   return upcomingIds;
 }
 
-function hasEnded({ endDate }: Stored): boolean {
-  return Boolean(endDate && endDate < Date.now());
+/** Older releases use a list of the job's options as its key. */
+function isOldKey(key: string): boolean {
+  return key.split(":").length > 4;
 }
 
-function convert({ target }: Copy, stored: Stored, upcoming: bullmq.Job): Init<SchedulerSpec> {
-  const { key, pattern, every, tz, limit, startDate, endDate, iterationCount = 1, next = 0 } = stored;
-  // Its key is a hash, so the scheduler that replaces it in the application would run in addition to a copy.
-  if (!stored.iterationCount && /^[\da-f]{32}$/.test(key)) {
-    throw new Error(`${stored.name} is a repeatable job. Create it with queue.upsertJobScheduler`);
-  }
-  // This is the schedule that the application gave, so its next upsert leaves the copy's timing unchanged.
-  const repeat = normalize({ pattern, every, tz, limit, startDate, endDate });
-  const now = Date.now();
-  // BullMQ's count includes the upcoming run. If that is overdue, it is triggered separately.
-  const remaining = limit && limit - iterationCount + (next > now ? 1 : 0);
+function hasEnded({ endDate }: RepeatOptions): boolean {
+  return Boolean(endDate && +new Date(endDate) < Date.now());
+}
+
+function fromScheduler(scheduler: bullmq.JobSchedulerJson, next: number): Stored {
+  const { key, pattern, every, tz, limit, startDate, endDate, iterationCount: count = 1 } = scheduler;
+  return { key, repeat: normalize({ pattern, every, tz, limit, startDate, endDate }), next, count };
+}
+
+function fromRepeatable(key: string, name: string, given: RepeatOptions, next: number): Stored {
+  const { jobId, count = 1, offset } = given;
+  // The application's next add derives the current form of the key from the options.
+  const currentKey = isOldKey(key) && !given.key ? toRepeatKey(name, given, jobId) : key;
+  return { key: currentKey, repeat: toRepeatSchedule(given, jobId), next: next + (offset ?? 0), count };
+}
+
+function convert({ target }: Copy, { key, repeat, next, count }: Stored, upcoming: bullmq.Job): Init<SchedulerSpec> {
+  const { limit } = repeat;
+  // If the upcoming run is overdue, it is triggered separately.
+  const remaining = limit && limit - count + (next > Date.now() ? 1 : 0);
   const { schedule } = toSchedule({ ...repeat, startDate: next }, 0);
   return {
     schedule: limit && !remaining ? { cron: "@manual" } : { ...schedule, limit: remaining },
-    job: toSpec(target, stored.name, upcoming.data, toOptions(upcoming.opts), { repeat, repeatJobKey: key }),
+    job: toSpec(target, upcoming.name, upcoming.data, toOptions(upcoming.opts), { repeat, repeatJobKey: key }),
     concurrencyPolicy: ConcurrencyPolicy.COALESCE,
   };
 }
 
-async function addScheduler(copy: Copy, { key, next = 0 }: Stored, spec: Init<SchedulerSpec>): Promise<void> {
+async function addScheduler(copy: Copy, { key, next }: Stored, spec: Init<SchedulerSpec>): Promise<void> {
   const { connection, report } = copy;
   if (copy.dryRun) {
     report.schedulers.copied++;

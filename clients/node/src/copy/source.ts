@@ -1,4 +1,5 @@
 // Reads a BullMQ queue through BullMQ's own package. Nothing here writes to Redis.
+import { createHash } from "node:crypto";
 import type * as bullmq from "bullmq";
 import type { Untyped } from "../common/payloads";
 
@@ -38,10 +39,8 @@ export class Source {
     let firstError: Error | undefined;
     queue.on("error", (error: Error) => (firstError ??= error));
     try {
-      // BullMQ 6 moved the client to a backend, which deletes incomplete schedulers while it lists them.
-      const backend = queue.getBackend?.();
-      if (backend) backend.removeJobScheduler = async () => {};
-      const redis = await (backend ?? queue).client;
+      // BullMQ 6 moved the client to a backend.
+      const redis = await (queue.getBackend?.() ?? queue).client;
       return new Source(queue, redis);
     } catch (error) {
       await queue.close().catch(() => {});
@@ -77,6 +76,31 @@ export class Source {
       }
     }
     return jobs;
+  }
+
+  /** Lists the keys of the schedulers and repeatable jobs, each with the time of its next run. */
+  async listSchedules(): Promise<[key: string, next: number][]> {
+    const key = this.queue.toKey("repeat");
+    const keys = await this.redis.zrange(key, 0, -1);
+    return Promise.all(keys.map(async (member) => [member, Number(await this.redis.zscore(key, member))]));
+  }
+
+  /** Returns the scheduler with this key, unless the key belongs to a job that was added with the `repeat` option. */
+  async readScheduler(key: string): Promise<bullmq.JobSchedulerJson | undefined> {
+    const { ic: iterationCount } = await this.redis.hgetall(this.queue.toKey(`repeat:${key}`));
+    return iterationCount ? this.queue.getJobScheduler(key) : undefined;
+  }
+
+  /** Returns the job that BullMQ has added for a schedule's next run. */
+  async readUpcoming(key: string, next: number): Promise<bullmq.Job | undefined> {
+    // The keys of older releases list the job's options, and the IDs of their jobs contain a hash of the key.
+    const [name, jobId = ""] = key.split(":");
+    const md5 = (text: string) => createHash("md5").update(text).digest("hex");
+    for (const middle of [key, md5(name + jobId + md5(key)), md5(name + md5(key))]) {
+      const job = await this.queue.getJob(`repeat:${middle}:${next}`);
+      if (job) return job;
+    }
+    return undefined;
   }
 
   /** A job's own fields do not give this time once it has been retried or its delay has changed. */

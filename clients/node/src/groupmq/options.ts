@@ -82,12 +82,13 @@ export interface WorkerOptions<T> {
   onError?: (error: unknown, job?: ReservedJob<T>) => void;
   /** Receives a warning when the broker is unreachable. */
   logger?: Logger | true;
+  /** Seconds between `drained` events. Defaults to 5. */
+  blockingTimeoutSec?: number;
   /** The remaining options have no effect. */
   heartbeatMs?: number;
   enableCleanup?: boolean;
   cleanupIntervalMs?: number;
   schedulerIntervalMs?: number;
-  blockingTimeoutSec?: number;
   stalledInterval?: number;
   stalledGracePeriod?: number;
 }

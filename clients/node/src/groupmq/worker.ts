@@ -15,6 +15,8 @@ export interface WorkerEvents<T = Untyped> {
   /** The handler threw, or the worker cannot reach the broker or has stopped. */
   error: (error: Error) => void;
   stalled: (jobId: string, groupId: string) => void;
+  /** The worker is connected and has a free slot. This repeats every `blockingTimeoutSec`, so it can serve as a heartbeat. */
+  drained: () => void;
   /** The connection to the broker was lost. */
   "ioredis:close": () => void;
   /** The job was still running when `close` stopped waiting. */
@@ -25,6 +27,7 @@ export interface WorkerEvents<T = Untyped> {
 type EventArguments<T> = { [Name in keyof WorkerEvents<T>]: Parameters<WorkerEvents<T>[Name]> };
 
 const MAX_RESULT_BYTES = 256 << 10;
+const DRAINED_INTERVAL_SEC = 5;
 
 export interface CurrentJob<T> {
   job: ReservedJob<T>;
@@ -42,6 +45,7 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
   #started = 0;
   #lastStartAt = Date.now();
   #closed = false;
+  #isConnected = false;
 
   constructor(options: WorkerOptions<T>) {
     checkWorkerOptions(options, "options");
@@ -62,12 +66,21 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
       settings: { backoffStrategy: (attempt) => (attempt >= maxAttempts ? -1 : Math.max(0, backoff(attempt))) },
     });
     this.#client
-      .on("ready", () => this.#notify("ready"))
+      .on("ready", () => {
+        this.#isConnected = true;
+        this.#notify("ready");
+      })
       .on("completed", (job) => this.#onCompleted(job))
       .on("failed", (job) => this.#onFailed(job))
       .on("stalled", (id) => void this.#onStalled(id))
       .on("disconnected", (error) => this.#onDisconnected(error))
       .on("error", (error) => this.#onError(error));
+    const intervalMs = Math.min(Number(options.blockingTimeoutSec) || DRAINED_INTERVAL_SEC, 86_400) * 1000;
+    const heartbeat = setInterval(
+      () => this.#isConnected && this.#running.size < concurrency && this.#notify("drained"),
+      intervalMs,
+    );
+    this.#client.once("closing", () => clearInterval(heartbeat)).once("closed", () => clearInterval(heartbeat));
     this.#stopped = this.#client.run().catch((error) => {
       this.#onError(error);
       // Without this, a worker that has no listener would stop silently.
@@ -121,7 +134,8 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
   /**
    * Stops taking jobs, and waits up to `gracefulTimeoutMs` for the running ones.
    *
-   * A job that outlasts the timeout keeps its lease until it ends or the process exits, so its group stays in order.
+   * A job that outlasts the timeout keeps its lease, so its group stays in order. If the process exits first, the group
+   * is blocked until the lease expires, which takes up to `jobTimeoutMs`.
    */
   async close(gracefulTimeoutMs = 30_000): Promise<void> {
     duration(gracefulTimeoutMs, "gracefulTimeoutMs");
@@ -176,6 +190,7 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
   }
 
   #onDisconnected(error: Error): void {
+    this.#isConnected = false;
     const { logger } = this.#options;
     (logger === true ? console : logger)?.warn(`[${this.name}] ${error.message}`);
     this.#notify("ioredis:close");

@@ -224,14 +224,15 @@ export class Attempt implements Sized {
     this.#record(api.SettleOutcome.FAIL, { error, ...retry, ...amended });
   }
 
-  /** Returns the job to its queue without using an attempt. */
+  /** Returns the job to its queue without using an attempt. A worker has one processor for every job name. */
   release(reason: string): void {
-    this.#record(api.SettleOutcome.RELEASE, { reason });
+    this.#record(api.SettleOutcome.RELEASE, { reason, noHandler: false });
   }
 
   /** Releases the job at its processor's request, which it can make any number of times. */
   postpone(delayMs: number): void {
     this.#record(api.SettleOutcome.RELEASE, {
+      noHandler: false,
       delayMs,
       uncounted: true,
       discardedFailures: this.durable?.unusedFailures(),

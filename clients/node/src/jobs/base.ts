@@ -15,6 +15,7 @@ import { Calls } from "./durable-calls";
 import { checkCheckpointName, permanently, Run } from "./durable-run";
 import { type StepOptions, Steps } from "./durable-steps";
 import { checkWaitOptions, type Received, type ReceiveOptions, type SignalWaitOptions, Waits } from "./durable-waits";
+import { removeJob } from "./removals";
 import { Reporter } from "./reporter";
 
 export type JobProgress = string | boolean | number | object;
@@ -65,6 +66,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   failedReason = "";
   /** The stack traces of recent failed attempts, oldest first. */
   stacktrace: string[] = [];
+  /** In a processor, only the BullMQ layer sets this. */
   deduplicationId: string | undefined;
   /** Identifies the running attempt. Only the worker that runs the job has it. */
   token: string | undefined;
@@ -298,13 +300,15 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     if (options?.removeChildren !== false || (await this.read(api.JobView.BASIC))?.childCount) {
       checkRemoval(options, "options");
     }
-    await this.connection.call("DeleteJob", { jobId: this.brokerId, allowMissing: true });
+    await removeJob(this.connection, this.brokerId, this.keepsOutcomeForParent);
     notify(this.#owner, "removed", this);
   }
 
   /** Releases the job's deduplication ID. Returns false if the job does not hold it. */
   async removeDeduplicationKey(): Promise<boolean> {
-    const deduplicationId = this.deduplicationId;
+    // A delivery does not include the ID.
+    const deduplicationId =
+      this.deduplicationId ?? (this.#attempt && (await this.read(api.JobView.BASIC))?.deduplicationId);
     if (!deduplicationId) return false;
     const request = { queue: this.#queue, deduplicationId, expectedJobId: this.brokerId };
     return (await this.connection.callOnce("ReleaseDeduplication", request).catch(ignoreNotFound))?.released ?? false;
@@ -333,7 +337,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
    */
   async moveToWaitingChildren(token?: string): Promise<boolean> {
     const attempt = this.lock(token);
-    if ((await this.children()).every(isFinished) && !(await this.#isBlocked())) return false;
+    if ((await this.children(true)).every(isFinished) && !(await this.#isBlocked())) return false;
     await attempt.settleNow(() => attempt.awaitChildren());
     return true;
   }
@@ -386,6 +390,10 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     return this.#attempt;
   }
 
+  protected get keepsOutcomeForParent(): boolean {
+    return false;
+  }
+
   protected get keepLogLines(): number | undefined {
     return undefined;
   }
@@ -400,8 +408,8 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     return readJob(this.connection, this.brokerId, view);
   }
 
-  protected children(): Promise<api.ChildValue[]> {
-    return readChildren(this.connection, this.brokerId);
+  protected children(omitValues = false): Promise<api.ChildValue[]> {
+    return readChildren(this.connection, this.brokerId, omitValues);
   }
 
   protected childKey(child: api.ChildValue): string {

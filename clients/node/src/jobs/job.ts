@@ -78,7 +78,7 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
 
   /** Returns the error messages of the failed and cancelled children, indexed by each child's `key`. */
   async getIgnoredChildrenFailures(): Promise<Record<string, string>> {
-    const children = await this.children();
+    const children = await this.children(true);
     return this.describeChildFailures(
       children.filter((child) => isFinished(child) && child.state !== STATES.completed),
     );

@@ -5,7 +5,7 @@ import type { Init } from "../common/payloads";
 import * as api from "../generated/api";
 import { findJob, readChildren } from "../queries/lookup";
 import type { Connection } from "../transport/connection";
-import { specFeatures } from "../transport/features";
+import { type Feature, specFeatures } from "../transport/features";
 import { Batcher, type Entry } from "./batcher";
 import type { FlowNode } from "./flow-nodes";
 import type { Spec } from "./job-options";
@@ -84,6 +84,7 @@ export class FlowWriter {
   }
 
   async #sendMixed(roots: FlowNode[]): Promise<StoredNode[]> {
+    await this.connection.require(...nodeFeatures(roots));
     const independent = (await this.#sendBulk(roots.filter(({ parent }) => !parent))).values();
     const stored: StoredNode[] = [];
     for (const root of roots)
@@ -111,13 +112,13 @@ export class FlowWriter {
   }
 
   async #addAll(roots: FlowNode[], deadline?: number): Promise<StoredNode[]> {
-    await this.connection.require(...specFeatures(roots.flatMap(toSpecs)));
+    await this.connection.require(...nodeFeatures(roots));
     const { flows } = await this.connection.call("AddFlowBulk", { roots }, deadline);
     return roots.map((root, index) => toStoredNode(root, flows[index]?.root as api.AddedNode));
   }
 
   async #addOne(root: FlowNode): Promise<StoredNode> {
-    await this.connection.require(...specFeatures(toSpecs(root)));
+    await this.connection.require(...nodeFeatures([root]));
     try {
       const added = root.parent
         ? await this.#attach(root, root.parent)
@@ -132,7 +133,6 @@ export class FlowWriter {
   }
 
   async #attach(child: FlowNode, { id, queue }: { id: string; queue: string }): Promise<api.AddedNode | undefined> {
-    await this.connection.require("parent_ids");
     const parent = await findJob(this.connection, queue, id, api.JobView.BASIC);
     if (!parent) {
       const message = `Missing key for parent job ${queue}:${id}. Add the parent first.`;
@@ -145,7 +145,7 @@ export class FlowWriter {
   async #findExisting(node: FlowNode, jobId: string): Promise<StoredNode> {
     if (!node.children.length) return { jobId, node, children: [] };
     // The flow is stored, so a failed lookup must not be reported as a failed add.
-    const stored = await readChildren(this.connection, jobId).catch(() => []);
+    const stored = await readChildren(this.connection, jobId, true).catch(() => []);
     const ids = new Map(stored.map((child) => [child.key, child.jobId]));
     const children: StoredNode[] = [];
     for (const [index, child] of node.children.entries()) {
@@ -154,6 +154,12 @@ export class FlowWriter {
     }
     return { jobId, node, children };
   }
+}
+
+/** Returns the features that are needed to add these flows. */
+export function nodeFeatures(roots: FlowNode[]): Feature[] {
+  const features = specFeatures(roots.flatMap(toSpecs));
+  return roots.some(({ parent }) => parent) ? [...features, "parent_ids"] : features;
 }
 
 function toSpecs({ job, children }: FlowNode): Spec[] {

@@ -28,8 +28,8 @@ export async function findJob(
 }
 
 /** Returns the state and outcome of each of a job's direct children. */
-export function readChildren(connection: Connection, jobId: string): Promise<api.ChildValue[]> {
-  return connection.collect("GetChildrenValues", { jobId, pageSize: 1000 }, (page) => page.children);
+export function readChildren(connection: Connection, jobId: string, omitValues = false): Promise<api.ChildValue[]> {
+  return connection.collect("GetChildrenValues", { jobId, omitValues, pageSize: 1000 }, (page) => page.children);
 }
 
 export function isFinished({ state }: { state: api.JobState }): boolean {

@@ -3,14 +3,16 @@ import { notify } from "../common/async";
 import { AnvilError, hasReason, ignoreNotFound } from "../common/errors";
 import type { Init } from "../common/payloads";
 import { toJson, type Untyped } from "../common/payloads";
-import { anything, check, duration, integer, milliseconds, shape, text } from "../common/validation";
+import { anything, check, integer, milliseconds, shape, text } from "../common/validation";
 import * as api from "../generated/api";
 import { checkFinishedState, type FinishedState, type JobProgress } from "../jobs/base";
+import { removeJob } from "../jobs/removals";
 import { Reporter } from "../jobs/reporter";
 import { JobProducer } from "../producer/adds";
 import type { FlowNode } from "../producer/flow-nodes";
-import { FlowWriter } from "../producer/flows";
-import { type Spec, toDelay } from "../producer/job-options";
+import { FlowWriter, nodeFeatures } from "../producer/flows";
+import type { Spec } from "../producer/job-options";
+import { holdQueue } from "../producer/queue-limits";
 import { MAX_BATCH_ITEMS } from "../transport/batches";
 import type { Request } from "../transport/codec";
 import { specFeatures } from "../transport/features";
@@ -91,13 +93,8 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
   }
 
   /** Keeps all workers from starting jobs for this many milliseconds. */
-  async rateLimit(durationMs: number): Promise<void> {
-    duration(durationMs, "duration");
-    const request = { queue: this.brokerName, durationMs: toDelay(durationMs) };
-    if (await this.connection.call("RateLimitFor", request).catch(ignoreNotFound)) return;
-    // An empty update creates the queue.
-    await this.update({});
-    await this.connection.call("RateLimitFor", request);
+  rateLimit(durationMs: number): Promise<void> {
+    return holdQueue(this.connection, this.brokerName, durationMs);
   }
 
   /** Ends `rateLimit`, and starts a new window for the workers' limiters. Returns 1 if jobs were being held back. */
@@ -122,7 +119,7 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
       throw new TypeError("options.removeChildren: must be true, because a job is always removed with its children");
     }
     try {
-      if (job) await this.connection.call("DeleteJob", { jobId: job.jobId, allowMissing: true });
+      if (job) await removeJob(this.connection, job.jobId, this.keepsOutcomesForParents);
     } catch (error) {
       if (hasReason(error, "JOB_ACTIVE")) return 0;
       throw error;
@@ -154,6 +151,11 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
     this.connection.close();
   }
 
+  /** Whether a removal keeps a finished child until its parent no longer needs its outcome. */
+  protected get keepsOutcomesForParents(): boolean {
+    return false;
+  }
+
   /** Adds a job, or a child of an existing job, and returns the broker's ID for it. */
   protected addOne(job: Spec | FlowNode): Promise<string> {
     return "job" in job ? this.#flows.add(job).then(({ jobId }) => jobId) : this.#producer.add(job);
@@ -163,6 +165,7 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
   protected async addMany(jobs: (Spec | FlowNode)[]): Promise<string[]> {
     const children = jobs.filter((job) => "job" in job);
     if (!children.length) return this.#producer.addBulk(jobs as Spec[]);
+    await this.connection.require(...nodeFeatures(children));
     const ids = (await this.#producer.addBulk(jobs.filter((job): job is Spec => !("job" in job)))).values();
     const childIds = (await this.#flows.addBulk(children)).map(({ jobId }) => jobId).values();
     return jobs.map((job) => ("job" in job ? childIds : ids).next().value as string);
@@ -231,7 +234,13 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
 
   protected async removeEverything(force: boolean | undefined, removeSchedulers: boolean | undefined): Promise<void> {
     if (removeSchedulers) await this.connection.require("job_controls");
-    const request = { queue: this.brokerName, confirm: this.brokerName, force, removeSchedulers };
+    const request = {
+      queue: this.brokerName,
+      confirm: this.brokerName,
+      force,
+      removeSchedulers,
+      keepForParent: this.keepsOutcomesForParents,
+    };
     await this.connection.collect("ObliterateQueue", request, () => []).catch(ignoreNotFound);
   }
 

@@ -4,12 +4,12 @@ import type { Untyped } from "../common/payloads";
 import { text } from "../common/validation";
 import * as api from "../generated/api";
 import { checkFinishedState, type FinishedState, type JobFields } from "../jobs/base";
+import { MAX_STORED_LINES } from "../jobs/reporter";
 import { findJob } from "../queries/lookup";
-import { MAX_BATCH_ITEMS } from "../transport/batches";
 import type { Request } from "../transport/codec";
 import { Connection } from "../transport/connection";
 import { type BaseOptions, readSettings } from "../transport/settings";
-import { selectRange, toExclusiveEnd } from "./ranges";
+import { resolveRange, selectRange } from "./ranges";
 
 /** The states that have a method of their own, such as `getFailed`. */
 type ListedState = "waiting" | "prioritized" | "delayed" | "active" | "waiting-children" | "completed" | "failed";
@@ -115,6 +115,14 @@ export abstract class QueueGetters<J, Events extends Record<keyof Events, Untype
   /** Returns a range of log lines, as in `getJobs`, and the total number of lines. */
   async getJobLogs(id: string, start = 0, end = -1, asc = true): Promise<{ logs: string[]; count: number }> {
     const jobId = (await this.find(id, api.JobView.BASIC))?.jobId ?? id;
+    if ((start !== 0 || end !== -1) && (await this.connection.supports("ranges"))) {
+      const { total: count } = await this.connection.call("ListJobLogs", { jobId, skip: MAX_STORED_LINES });
+      const [first, last] = resolveRange(start, Math.min(end, count - 1), count);
+      if (last < first) return { logs: [], count };
+      const request = { jobId, skip: asc ? first : count - 1 - last, pageSize: last - first + 1 };
+      const logs = (await this.connection.call("ListJobLogs", request)).lines.map(({ line }) => line);
+      return { logs: asc ? logs : logs.reverse(), count };
+    }
     const lines = await this.connection.collect("ListJobLogs", { jobId }, (page) => page.lines);
     return { logs: selectRange(lines, start, end, asc).map(({ line }) => line), count: lines.length };
   }
@@ -192,21 +200,5 @@ export abstract class QueueGetters<J, Events extends Record<keyof Events, Untype
   protected async describe(options: Request<"GetQueue"> = {}): Promise<api.Queue | undefined> {
     const request = { ...options, queue: this.brokerName };
     return (await this.connection.call("GetQueue", request).catch(ignoreNotFound))?.queue ?? undefined;
-  }
-
-  /** Returns an inclusive range of the queue's jobs. */
-  protected async list(query: Request<"ListJobs">, start: number, end: number): Promise<api.Job[]> {
-    const stop = toExclusiveEnd(start, end);
-    const filter = { ...query.filter, queue: this.brokerName };
-    const request = { view: api.JobView.FULL, ...query, filter, pageSize: Math.min(stop, MAX_BATCH_ITEMS) };
-    const jobs: api.Job[] = [];
-    let position = 0;
-    for await (const page of this.connection.pages("ListJobs", request)) {
-      for (const job of page.jobs) {
-        if (position >= start) jobs.push(job);
-        if (++position >= stop) return jobs;
-      }
-    }
-    return jobs;
   }
 }

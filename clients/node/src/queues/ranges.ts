@@ -1,15 +1,14 @@
 import { integer } from "../common/validation";
 
-/** Checks a range in which `end` is inclusive and -1 means the last item. */
-export function toExclusiveEnd(start: number, end: number): number {
-  integer(0)(start, "start");
-  integer(-1, Number.MAX_SAFE_INTEGER)(end, "end");
-  return end === -1 ? Infinity : end + 1;
-}
-
-/** Returns an inclusive range of a list. Negative positions count from its end. */
-export function selectRange<T>(ascending: T[], start: number, end: number, asc: boolean): T[] {
+/** Returns the first and last index of an inclusive range. Negative positions count from the end of the list. */
+export function resolveRange(start: number, end: number, length: number): [first: number, last: number] {
   integer(-(2 ** 31))(start, "start");
   integer(-(2 ** 31), Number.MAX_SAFE_INTEGER)(end, "end");
-  return (asc ? ascending : ascending.toReversed()).slice(start, end === -1 ? undefined : end + 1);
+  return [start < 0 ? Math.max(0, length + start) : start, end < 0 ? length + end : end];
+}
+
+/** Returns an inclusive range of a list. */
+export function selectRange<T>(ascending: T[], start: number, end: number, asc: boolean): T[] {
+  const [first, last] = resolveRange(start, end, ascending.length);
+  return (asc ? ascending : ascending.toReversed()).slice(first, Math.max(0, last + 1));
 }

@@ -19,6 +19,9 @@ const CHANNEL_OPTIONS = {
   "grpc-node.flow_control_window": 4 << 20,
 };
 
+/** How long `failFast` still retries, which is enough to replace one broken connection. */
+const FAIL_FAST_MS = 250;
+
 type PagedMethod = { [M in Method]: Response<M> extends { nextPageToken: string } ? M : never }[Method];
 
 export interface Stream<M extends Method> {
@@ -133,8 +136,10 @@ export class Connection {
         return await send();
       } catch (error) {
         if (!isTransient(error)) throw error;
-        await this.#backOff(startedAt, error, deadline);
-        if (Date.now() >= deadline) throw error;
+        const failsFast = this.settings.failFast && (error as AnvilError).code === status.UNAVAILABLE;
+        const giveUpAt = failsFast ? Math.min(deadline, startedAt + FAIL_FAST_MS) : deadline;
+        await this.#backOff(startedAt, error, giveUpAt);
+        if (Date.now() >= giveUpAt) throw error;
       }
     }
   }

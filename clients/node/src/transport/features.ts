@@ -5,6 +5,7 @@ import type { JobPolicy, JobSpec } from "../generated/api";
 
 /** The features that older brokers lack, each with what it means to a user of this client. */
 const FEATURES = {
+  child_removal: "removing a child in a flow",
   custom_ids: "jobId",
   dead_letters: "a dead-letter setting",
   durable_handlers: "a durable handler",
@@ -13,11 +14,15 @@ const FEATURES = {
   job_controls: "this call",
   parent_ids: "the parent option",
   priority_filters: "this call",
+  ranges: "this call",
   retention_counts: "a count or false in removeOnComplete or removeOnFail",
   strict_rate_limits: "a strict rate limit",
   worker_settings: "a worker's limiter, lockDuration or maxStalledCount",
 };
 export type Feature = keyof typeof FEATURES;
+
+/** The header that lets retention remove a failed child although it blocks its parent. */
+export const EXPENDABLE_HEADER = "anvilmq-expendable";
 
 export function missingFeature(feature: Feature): AnvilError {
   const message = `${FEATURES[feature]} needs a broker with the ${feature} feature. Upgrade the broker.`;
@@ -33,9 +38,11 @@ export function policyFeatures(policy: Init<JobPolicy> | null | undefined): Feat
 /** Returns the features that are needed to add these jobs. */
 export function specFeatures(specs: Init<JobSpec>[]): Feature[] {
   const features = new Set<Feature>();
-  for (const { customId, policy } of specs) {
+  for (const { customId, policy, headers } of specs) {
     if (customId) features.add("custom_ids");
     if (policy) for (const feature of policyFeatures(policy)) features.add(feature);
+    const isRemovedOnFail = (policy?.keepFailed ?? policy?.retainFailedMs ?? -1) >= 0;
+    if (isRemovedOnFail && headers?.[EXPENDABLE_HEADER]) features.add("child_removal");
   }
   return [...features];
 }

@@ -1,6 +1,6 @@
 import { readFileSync, statSync } from "node:fs";
 import { type ChannelCredentials, credentials } from "@grpc/grpc-js";
-import { integer, shape, text } from "../common/validation";
+import { boolean, integer, shape, text } from "../common/validation";
 
 /** The broker's address and the client's credentials. Unset options are read from the environment. */
 export interface ConnectionOptions {
@@ -18,6 +18,8 @@ export interface ConnectionOptions {
   clientKeyFile?: string;
   /** How long to retry a request while the broker is unavailable, in milliseconds. Defaults to 30,000. */
   timeout?: number;
+  /** Reject a request almost at once if the broker is unreachable, instead of retrying it until the timeout. */
+  failFast?: boolean;
 }
 
 export interface BaseOptions {
@@ -34,7 +36,7 @@ export interface Settings extends ConnectionOptions {
 }
 
 /** The broker recognizes a resent batch for 10 minutes. Resending it later could add its jobs twice. */
-const MAX_TIMEOUT_MS = 540_000;
+export const MAX_TIMEOUT_MS = 540_000;
 const URL_PATTERN = /^(?:(anvilmqs?):\/\/)?([\w.-]+|\[[\da-f:.]+\])(?::(\d+))?\/?$/i;
 const USE_URL = 'Use { url: "host:port" }';
 
@@ -54,6 +56,7 @@ const checkOptions = shape<ConnectionOptions>(
     clientCertFile: text,
     clientKeyFile: text,
     timeout: integer(1, MAX_TIMEOUT_MS),
+    failFast: boolean,
   },
   { hints: { host: USE_URL, port: USE_URL, password: "Use token or tokenFile", tls: "Use an anvilmqs:// URL" } },
 );
@@ -77,6 +80,7 @@ export function readSettings(connection: BaseOptions["connection"]): Settings {
     address: `${host}:${port}`,
     tls,
     timeout: options.timeout ?? 30_000,
+    failFast: options.failFast,
     token: hasToken ? options.token : env.ANVILMQ_TOKEN,
     tokenFile: hasToken ? options.tokenFile : env.ANVILMQ_TOKEN_FILE,
     caFile: options.caFile ?? env.ANVILMQ_CA_FILE,

@@ -5,11 +5,11 @@ import { status } from "@grpc/grpc-js";
 import { Deferred, type Emitter, notify, notifyDisconnected } from "../common/async";
 import { AnvilError, closedError, describeFailure } from "../common/errors";
 import type { Untyped } from "../common/payloads";
-import { boolean, duration } from "../common/validation";
+import { boolean } from "../common/validation";
 import * as api from "../generated/api";
 import type { Attempt, Holder } from "../jobs/attempt";
 import type { JobBase, JobFields } from "../jobs/base";
-import { toDelay } from "../producer/job-options";
+import { holdQueue } from "../producer/queue-limits";
 import { Connection } from "../transport/connection";
 import { readSettings } from "../transport/settings";
 import { Claims } from "./claims";
@@ -22,12 +22,12 @@ export type AnyProcessor<J> = (job: J, token: string, signal: AbortSignal) => un
 const HISTORY_TIMEOUT_MS = 1000;
 
 /** The ID starts with the host or pod name, because attempts keep only the ID after their worker has gone. */
-function newWorkerId(): string {
+function newWorkerId(suffix: string): string {
   const host = hostname()
     .replace(/[^a-z\d.-]/gi, "")
-    .slice(0, 100)
+    .slice(0, 100 - Buffer.byteLength(suffix))
     .replace(/^[.-]+|[.-]+$/g, "");
-  return `${host || "worker"}-${randomUUID().slice(-12)}`;
+  return `${host || "worker"}-${randomUUID().slice(-12)}${suffix}`;
 }
 
 /** The job loop that the client's `Worker` shares with the one in the BullMQ layer. */
@@ -35,7 +35,7 @@ export abstract class WorkerBase<
   J extends JobBase<Untyped, Untyped, string, Untyped>,
   Events extends Record<keyof Events, Untyped[]>,
 > extends EventEmitter<Events> {
-  readonly id: string = newWorkerId();
+  readonly id: string;
   /** @internal The worker's jobs share this connection. */
   readonly connection: Connection;
   readonly #queue: string;
@@ -58,14 +58,16 @@ export abstract class WorkerBase<
   #closeDeadline: number | undefined;
 
   /** The options must have been checked. `queue` is the broker's name for the queue. */
-  constructor(queue: string, processor: AnyProcessor<J> | undefined, options: WorkerOptions) {
+  constructor(queue: string, processor: AnyProcessor<J> | undefined, options: WorkerOptions, idSuffix = "") {
     super();
+    this.id = newWorkerId(idSuffix);
     this.#queue = queue;
     this.#processor = processor;
     this.#concurrency = options.concurrency ?? 1;
     // A prefetched job would count toward the rate limit before it starts.
     this.#prefetch = new Prefetch(this.#concurrency, options.limiter ? 0 : (options.prefetch ?? undefined));
-    this.connection = new Connection(readSettings(options.connection));
+    // A worker must keep trying to report its outcomes.
+    this.connection = new Connection({ ...readSettings(options.connection), failFast: false });
     const holder: Holder = {
       ...toHolderSettings(options),
       connection: this.connection,
@@ -84,6 +86,7 @@ export abstract class WorkerBase<
         this.#started && !this.#paused
           ? this.#concurrency + this.#prefetch.count - this.#busySlots - this.#waiting.length
           : 0,
+      freeSlots: () => this.#concurrency - this.#busySlots - this.#waiting.length,
       onOpen: () => {
         this.#ready.resolve();
         notify(this, "ready");
@@ -149,9 +152,8 @@ export abstract class WorkerBase<
   }
 
   /** Keeps all of the queue's workers from starting jobs for this many milliseconds. */
-  async rateLimit(durationMs: number): Promise<void> {
-    duration(durationMs, "duration");
-    await this.connection.call("RateLimitFor", { queue: this.#queue, durationMs: toDelay(durationMs) });
+  rateLimit(durationMs: number): Promise<void> {
+    return holdQueue(this.connection, this.#queue, durationMs);
   }
 
   /** Aborts the signal of a job that this worker is running, and returns whether it has the job. */

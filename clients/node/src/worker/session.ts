@@ -28,6 +28,8 @@ export interface SessionOptions {
 export interface SessionListener {
   /** Returns the number of additional jobs that the worker can hold. */
   capacity(): number;
+  /** Returns the number of jobs that could start now, less those that are waiting for a slot. */
+  freeSlots(): number;
   onOpen(): void;
   onOutage(error: Error): void;
   onDeliveries(attempts: Attempt[]): void;
@@ -63,6 +65,8 @@ export class Session {
   #seq = 0;
   /** Number of jobs that have been requested but not delivered. */
   #credit = 0;
+  /** The part of the credit that the broker leaves unused under a strict rate limit. */
+  #reportedPrefetch = 0;
   #probeSeq: number | undefined;
   #answeredProbes = 0;
   /** Whether the broker has yet to confirm that the credit is withdrawn. */
@@ -168,17 +172,22 @@ export class Session {
   #flush(): void {
     this.#flushScheduled = false;
     if (!this.#isOpen || this.#canAccumulate()) return;
-    let jobs = this.#missingCredit();
+    const jobs = this.#missingCredit();
     if (jobs) this.#resetProbes();
-    while (jobs || this.#unsent.length) {
-      const frame: Request<"Work"> = { credits: jobs ? [{ pool: POOL_ID, jobs }] : undefined };
+    this.#credit += jobs;
+    let credits: Init<api.Credit>[] | undefined;
+    if (jobs || this.#hasUnreportedSlots()) {
+      this.#reportedPrefetch = this.#prefetch();
+      credits = [{ pool: POOL_ID, jobs, prefetch: this.#reportedPrefetch }];
+    }
+    while (credits || this.#unsent.length) {
+      const frame: Request<"Work"> = { credits };
       const attempts = takeBatch(this.#unsent);
       if (attempts.length) {
         const settlements = attempts.map(({ settlement }) => settlement as Init<api.Settlement>);
         frame.settle = { seq: this.#track(this.#settling, attempts), settlements, retention: this.holder.retention };
       }
-      this.#credit += jobs;
-      jobs = 0;
+      credits = undefined;
       this.#send(frame);
     }
   }
@@ -190,6 +199,15 @@ export class Session {
       ({ settlement, delivery }) =>
         settlement?.outcome === api.SettleOutcome.COMPLETE && !delivery.groupId && !delivery.flowId,
     );
+  }
+
+  /** Returns the number of held and requested jobs that have no slot. */
+  #prefetch(): number {
+    return Math.max(0, this.#credit - this.listener.freeSlots());
+  }
+
+  #hasUnreportedSlots(): boolean {
+    return this.#credit > 0 && !this.#draining && !this.#withdrawing && this.#prefetch() < this.#reportedPrefetch;
   }
 
   #resetProbes(): void {
@@ -225,7 +243,7 @@ export class Session {
     if (response.goAway?.drain) this.listener.onDrainRequested();
     else if (response.goAway) this.#stream?.cancel("the broker asked the worker to reconnect");
     // Completions may have accumulated, or the worker's capacity may exceed the credit limit.
-    if (this.#unsent.length || !this.#credit) this.#scheduleFlush();
+    if (this.#unsent.length || !this.#credit || this.#hasUnreportedSlots()) this.#scheduleFlush();
     this.listener.onActivity();
   }
 

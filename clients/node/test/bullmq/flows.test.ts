@@ -170,3 +170,28 @@ test("a flow whose IDs exist is not added again, and removing it removes its chi
   await other.waitUntilReady();
   await other.disconnect();
 });
+
+test("cleaning a failed child removes a parent in its queue, and starts one in another", async (t) => {
+  const [{ queue, queueName, work, flows }, other] = [setup(t), setup(t)];
+  const children = ["good", "bad"].map((name) => ({ name, queueName }));
+  const parents = await flows().addBulk(
+    [queueName, other.queueName].map((queueName) => ({ name: "parent", queueName, children })),
+  );
+  work((job) => (job.name === "bad" ? fail() : succeed()));
+  await eventually(() => queue.getJobCounts("completed", "failed"), { completed: 2, failed: 2 });
+  await queue.clean(0, 0, "completed");
+  await queue.clean(0, 0, "failed");
+  assert.deepEqual(await Promise.all(parents.map(({ job }) => job.getState())), ["unknown", "waiting"]);
+  assert.deepEqual(Object.values((await parents[1]?.job.getChildrenValues()) ?? {}), ["done"]);
+});
+
+test("a parent runs once retention has removed its failed child", async (t) => {
+  const { queue, queueName, work, flows } = setup(t);
+  const children = [{ name: "bad", queueName, opts: { removeOnFail: 1 } }];
+  const { job } = await flows().add({ name: "parent", queueName, children });
+  work((running) => (running.name === "bad" ? fail() : succeed()));
+  await eventually(() => queue.getFailedCount(), 1);
+  assert.equal(await job.getState(), "waiting-children");
+  await queue.add("bad", {}, { removeOnFail: 1 });
+  await eventually(() => job.getState(), "completed");
+});

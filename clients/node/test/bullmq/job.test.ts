@@ -9,6 +9,7 @@ import {
   HOUR,
   hang,
   idOf,
+  isBullmq5,
   Job,
   named,
   names,
@@ -141,7 +142,7 @@ test("a waiting job can be edited, promoted and removed", async (t) => {
   await job.changeDelay(2 * HOUR);
   assert.deepEqual(
     [job.delay, await job.isDelayed(), await queue.getDelayedCount(Date.now() + 1.5 * HOUR)],
-    [2 * HOUR, true, 0],
+    [2 * HOUR, true, isBullmq5 ? 1 : 0],
   );
   await job.promote();
   await assert.rejects(job.promote(), /delayed/i);
@@ -301,5 +302,14 @@ test("jobs can be taken and finished by hand", async (t) => {
   );
   await Job.fromJSON(worker, next, nextId).moveToCompleted("last", "token", false);
   assert.equal(await queue.getCompletedCount(), 2);
-  assert.deepEqual(Job.fromJSON(queue, (await reload(queue, second)).asJSON()).returnvalue, "result");
+  if (!isBullmq5) assert.deepEqual(Job.fromJSON(queue, (await reload(queue, second)).asJSON()).returnvalue, "result");
+});
+
+test("a job that is due can be postponed or promoted until a worker takes it", async (t) => {
+  const { queue } = setup(t);
+  const [postponed, promoted] = [await queue.add("a", {}, { delay: 1 }), await queue.add("b", {}, { delay: 1 })];
+  await bullmq.delay(20);
+  await postponed.changeDelay(HOUR);
+  await promoted.promote();
+  assert.deepEqual([await postponed.getState(), await promoted.getState()], ["delayed", "waiting"]);
 });

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { redis } from "../peer";
 import {
   connection,
   eventually,
@@ -10,6 +11,7 @@ import {
   HOUR,
   hang,
   idOf,
+  isBullmq5,
   named,
   names,
   Queue,
@@ -41,7 +43,7 @@ test("a queue exposes its names and options, and accepts tuning options", async 
     [queue.opts.connection, queue.defaultJobOptions, queue.jobsOpts],
     [connection, defaultJobOptions, defaultJobOptions],
   );
-  assert.equal(typeof queue.getBackend(), "object");
+  if (!isBullmq5) assert.equal(typeof queue.getBackend(), "object");
   const { opts, prefix } = await reload(queue, await queue.add("job", {}, { priority: 3 }));
   assert.deepEqual([opts.attempts, opts.priority, prefix], [4, 3, "app"]);
   assert.throws(() => new Queue("a:b", { connection }), /cannot contain :/);
@@ -99,7 +101,8 @@ test("jobs are counted and listed by state", async (t) => {
   await queue.add("soon", {}, { delay: HOUR });
   await flows().add({ name: "parent", queueName, children: [{ name: "child", queueName: randomUUID() }] });
   const counts = { active: 1, completed: 2, delayed: 2, failed: 1, prioritized: 2, waiting: 3, "waiting-children": 1 };
-  assert.deepEqual(await queue.getJobCounts(), counts);
+  const { paused, ...others } = await queue.getJobCounts();
+  assert.deepEqual([others, paused], [counts, redis && !isBullmq5 ? undefined : 0]);
   assert.deepEqual(await queue.getJobCounts("wait", "failed"), { wait: 3, failed: 1 });
   const totals = [
     queue.getActiveCount(),
@@ -345,4 +348,43 @@ test("metrics count finished jobs", async (t) => {
   const text = await queue.exportPrometheusMetrics({ env: 'a"b' });
   assert.ok(text.includes(`bullmq_job_count{queue="${queue.name}", state="completed", env="a\\"b"} 2\n`), text);
   assert.ok(text.includes(`bullmq_job_completed_total{queue="${queue.name}", env="a\\"b"} 2\n`), text);
+});
+
+test("harmless settings and maintenance calls are accepted", async (t) => {
+  const settings = { ...connection, tls: false as never, enableOfflineQueue: true, commandTimeout: 30_000 };
+  const queue = new Queue(setup(t).queueName, { connection: settings, settings: {} });
+  t.after(() => queue.close());
+  const { id } = await queue.add("", {}, { prevMillis: 0 });
+  await queue.removeDeprecatedPriorityKey();
+  await queue.trimEvents(100);
+  assert.deepEqual([await queue.removeOrphanedJobs(), (await reload(queue, { id })).name], [0, ""]);
+});
+
+test("ranges can count from either end of a list", async (t) => {
+  const { queue, work } = setup(t);
+  const jobNames = Array.from({ length: 9 }, (_, index) => `job${index}`);
+  await queue.addBulk(jobNames.map((name, index) => ({ name, data: {}, opts: { delay: HOUR * (9 - index) } })));
+  await queue.addBulk(jobNames.map((name) => ({ name, data: {}, opts: { jobId: name } })));
+  work(async (job) => {
+    for (const line of jobNames) await job.log(line);
+    throw new Error("broken");
+  });
+  await eventually(() => queue.getFailedCount(), 9);
+  const newestFirst = jobNames.toReversed();
+  for (const [start, end] of [
+    [-1, -1],
+    [-3, -2],
+    [-20, 1],
+    [7, -2],
+    [2, 3],
+    [8, 20],
+    [3, 2],
+    [-2, -3],
+    [0, -20],
+  ] as const) {
+    const select = (list: string[]) => list.slice(start, end === -1 ? undefined : end + 1);
+    assert.deepEqual(names(await queue.getFailed(start, end)), select(newestFirst), `${start} to ${end}`);
+    assert.deepEqual(names(await queue.getDelayed(start, end)), select(newestFirst), `${start} to ${end}`);
+    assert.deepEqual(await queue.getJobLogs("job0", start, end), { logs: select(jobNames), count: 9 });
+  }
 });

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { eventually, HOUR, names, record, setup, succeed } from "./support";
+import { eventually, HOUR, isBullmq5, names, record, setup, succeed } from "./support";
 
 const YEARLY = "0 0 1 1 *";
 
@@ -47,6 +47,7 @@ test("a pattern runs at once only with immediately", async (t) => {
   await queue.upsertJobScheduler("now", { pattern: YEARLY, immediately: true });
   const runs = record(work(succeed), "completed", (job) => job.name);
   await eventually(() => runs, ["now"]);
+  if (isBullmq5) return;
   const [run] = await queue.getCompleted();
   assert.equal((await setup(t).queue.add("copy", {}, { ...run?.opts, jobId: "copy" })).id, "copy");
 });
@@ -64,7 +65,7 @@ test("the next run is a delayed job, which can be promoted but not removed", asy
   assert.deepEqual(names(await queue.getDelayed()).sort(), ["report", "sooner"]);
   await assert.rejects(job.remove(), /belongs to a job scheduler/);
   await queue.drain(true);
-  assert.deepEqual([await queue.getDelayedCount(), await queue.getDelayedCount(Date.now())], [1, 0]);
+  assert.deepEqual([await queue.getDelayedCount(), await queue.getDelayedCount(Date.now())], [1, isBullmq5 ? 1 : 0]);
   const runs = record(work(succeed), "completed", ({ data }) => data);
   await queue.promoteJobs();
   await eventually(() => runs, [{ n: 1 }]);
@@ -126,4 +127,22 @@ test("contradictory schedules are rejected", async (t) => {
   await assert.rejects(queue.upsertJobScheduler("a", { every: HOUR, endDate: 1000 }), /End date must be greater/);
   await assert.rejects(queue.upsertJobScheduler("a", { pattern: "never" }));
   assert.equal(await queue.getJobSchedulersCount(), 0);
+});
+
+test("an upsert replaces the run that is waiting", async (t) => {
+  const { queue, work } = setup(t);
+  for (const hours of [1, 2, 3]) await queue.upsertJobScheduler("interval", { every: hours * HOUR }, { data: hours });
+  for (const data of ["old", "new", "new"]) await queue.upsertJobScheduler("payload", { every: HOUR }, { data });
+  await queue.upsertJobScheduler("pattern", { every: HOUR }, { data: "unwanted" });
+  await queue.upsertJobScheduler("pattern", { pattern: YEARLY });
+  assert.equal(await queue.getWaitingCount(), 2);
+  const runs = record(work(succeed), "completed", ({ data }) => data);
+  await eventually(() => runs.sort(), [3, "new"]);
+});
+
+test("the options of a run can be passed back to an upsert", async (t) => {
+  const { queue } = setup(t);
+  const repeat = { pattern: YEARLY, key: "copy", jobId: "copy", prevMillis: 1 };
+  await queue.upsertJobScheduler("copy", repeat);
+  assert.equal((await queue.getJobScheduler("copy"))?.pattern, YEARLY);
 });

@@ -12,6 +12,8 @@ export const { Job, Queue, QueueEvents, Worker } = bullmq;
 
 const broker = new URL(`tcp://${process.env.ANVILMQ_URL ?? "unused"}`);
 export const connection = redis ?? { host: broker.hostname, port: Number(broker.port) };
+/** Where the two releases of BullMQ differ, the layer follows BullMQ 6. */
+export const isBullmq5 = moduleName("bullmq") === "bullmq5";
 export const HOUR = 3_600_000;
 
 type Options<T> = Omit<Partial<T>, "connection">;

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import {
@@ -10,6 +12,7 @@ import {
   HOUR,
   hang,
   idOf,
+  isBullmq5,
   named,
   record,
   reload,
@@ -139,7 +142,10 @@ test("an unrecoverable error or too many starts end the retries", async (t) => {
     maxStartedAttempts: 2,
   });
   await eventually(() => queue.getFailedCount(), 2);
-  assert.deepEqual(await Promise.all(jobs.map(async (job) => (await reload(queue, job)).attemptsMade)), [1, 2]);
+  assert.deepEqual(await Promise.all(jobs.map(async (job) => (await reload(queue, job)).attemptsMade)), [
+    1,
+    isBullmq5 ? 3 : 2,
+  ]);
 });
 
 test("a backoff strategy computes each delay, or ends the retries", async (t) => {
@@ -286,3 +292,50 @@ for (const useWorkerThreads of [false, true]) {
     assert.match(exited?.failedReason as string, /Unexpected exit code: 3/);
   });
 }
+
+test("a processor can release its deduplication ID", async (t) => {
+  const { queue, work } = setup(t);
+  const deduplication = { id: "page" };
+  await queue.add("first", {}, { deduplication });
+  const worker = work(async (job) => {
+    const released = await job.removeDeduplicationKey();
+    if (job.name === "first") await queue.add("second", {}, { deduplication });
+    return [job.name, job.deduplicationId, released];
+  });
+  const results = record(worker, "completed", (_job, result) => result);
+  await eventually(
+    () => results,
+    [
+      ["first", "page", true],
+      ["second", "page", true],
+    ],
+  );
+});
+
+test("a processor file that fails to load is loaded again for the next job", async (t) => {
+  const { queue, work } = setup(t);
+  const folder = mkdtempSync(join(tmpdir(), "processor-"));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const file = join(folder, "processor.cjs");
+  // Creating the directory succeeds only once.
+  writeFileSync(
+    file,
+    `if (require("node:fs").mkdirSync(__dirname + "/loaded", { recursive: true })) throw new Error("not ready");
+    module.exports = async () => "done";`,
+  );
+  await queue.addBulk(named("a", "b", "c"));
+  work(file);
+  await eventually(() => queue.getJobCounts("completed", "failed"), { completed: 2, failed: 1 });
+});
+
+test("a worker that pauses without waiting is still running, and can limit a queue that has no job", async (t) => {
+  const { queue, work } = setup(t);
+  const worker = work(hang);
+  await worker.waitUntilReady();
+  await worker.rateLimit(HOUR);
+  await queue.removeRateLimitKey();
+  await queue.add("job", {});
+  await eventually(() => queue.getActiveCount(), 1);
+  await worker.pause(true);
+  assert.deepEqual([worker.isPaused(), worker.isRunning()], [true, true]);
+});

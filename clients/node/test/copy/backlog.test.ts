@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import * as bullmq from "bullmq";
+import * as bullmq5 from "bullmq5";
 import { eventually } from "../peer";
 import { connection, copy, drain, queues, take } from "./support";
 
@@ -89,8 +90,8 @@ test("whatever cannot be copied is reported", async (t) => {
   await redis.hset(source.toKey("corrupt"), "data", "{");
   await target.add("job", {}, { jobId: "taken" });
   await source.add("job", "x".repeat(2 << 20), { jobId: "large" });
-  await source.add("job", {}, { jobId: "persistent", attempts: 5000 });
-  await source.add("x".repeat(5000), {}, { jobId: "long-name" });
+  await source.add("job", {}, { jobId: "patient", backoff: 1000 * HOUR });
+  await source.add("job", {}, { jobId: "limited", timeout: 5000 } as object);
   const noted = await source.add("job", {}, { jobId: "noted", deduplication: { id: "window", ttl: HOUR } });
   await Promise.all([noted.log("started"), noted.updateProgress(5), source.setGlobalConcurrency(3), source.pause()]);
 
@@ -98,15 +99,15 @@ test("whatever cannot be copied is reported", async (t) => {
 
   assert.equal(status, 3);
   for (const line of [
-    /jobs: 1 copied, 0 already present, 7 skipped/,
+    /jobs: 2 copied, 0 already present, 6 skipped/,
     /Skipped jobs: part of a flow.* \((child, parent|parent, child)\)/,
     /Skipped jobs: another job has the same ID \(taken\)/,
     /Skipped jobs: the stored JSON is invalid \(corrupt\)/,
     /Skipped jobs: the payload exceeds 1048576 bytes \(large\)/,
-    /Skipped jobs: options.attempts: .* \(persistent\)/,
-    /Skipped jobs: .*name.* \(long-name\)/,
+    /Skipped jobs: .*backoff.* \(patient\)/,
+    /Warning: BullMQ ignores the timeout option.* \(limited\)/,
     /Not copied: deduplication \(noted\)\n.*logs \(noted\)\n.*progress \(noted\)/,
-    /Not copied: completed jobs\n.*the pause.*\n.*global concurrency of 3/,
+    /Not copied: completed jobs.*runs again\n.*the pause.*\n.*global concurrency of 3/,
   ]) {
     assert.match(stdout, line);
   }
@@ -155,19 +156,54 @@ test("an overdue scheduled run is added once, and counts toward the limit", asyn
   assert.deepEqual(await target.getJobCounts("completed", "waiting"), { completed: 3, waiting: 0 });
 });
 
-test("BullMQ 5's paused jobs are copied, and its repeatable jobs are reported", async (t) => {
-  const { name, source, redis } = await queues(t);
+test("BullMQ 5's paused jobs are copied", async (t) => {
+  const { name } = await queues(t);
+  const source = new bullmq5.Queue(name, { connection });
+  t.after(() => source.close());
   await source.addBulk(["first", "second"].map((name) => ({ name, data: {} })));
-  await redis.rename(source.toKey("wait"), source.toKey("paused"));
-  const key = "0123456789abcdef".repeat(2);
-  await source.upsertJobScheduler(key, { pattern: "0 4 * * *" }, { name: "nightly" });
-  await redis.hdel(source.toKey(`repeat:${key}`), "ic");
+  await source.pause();
 
-  assert.match((await copy(name)).stdout, /jobs: 2 copied.*Skipped schedulers: nightly is a repeatable job/s);
+  assert.match((await copy(name)).stdout, /jobs: 2 copied/);
 
   const names = (await drain(name, 2)).map((job) => job.name);
   assert.deepEqual(names, ["first", "second"]);
 });
+
+for (const reader of ["bullmq", "bullmq5"]) {
+  test(`${reader} reads repeatable jobs, and adding them again changes nothing`, async (t) => {
+    const { name, target, redis } = await queues(t);
+    const source = new bullmq5.Queue(name, { connection });
+    t.after(() => source.close());
+    const jobs = {
+      nightly: { repeat: { pattern: "30 4 1 1 *", tz: "Asia/Tokyo" }, jobId: "tenant-1", attempts: 2 },
+      yearly: { repeat: { every: 8760 * HOUR, limit: 5 } },
+      keyed: { repeat: { pattern: "0 0 2 1 *", key: "my-key" } },
+      old: { repeat: { pattern: "0 0 3 1 *" } },
+    };
+    // BullMQ keeps using a key in the format of its older releases.
+    const oldKey = "old::::0 0 3 1 *";
+    await redis.zadd(source.toKey("repeat"), 1, oldKey);
+    for (const [jobName, options] of Object.entries(jobs)) await source.add(jobName, { jobName }, options);
+    const { key: _, ...old } = (await source.getRepeatableJobs()).find(({ key }) => key === oldKey) ?? assert.fail();
+    const expected = (await source.getRepeatableJobs()).filter(({ key }) => key !== oldKey);
+
+    assert.match((await copy(name, "--package", reader)).stdout, /jobs: 0 copied.*\n.* schedulers: 4 copied/);
+
+    const data = (await target.getDelayed()).map((job) => job.data.jobName).sort();
+    assert.deepEqual(data, Object.keys(jobs).sort());
+    for (const [jobName, options] of Object.entries(jobs)) await target.add(jobName, { jobName }, options);
+    const copied = await target.getRepeatableJobs();
+    assert.deepEqual(
+      copied.filter((job) => job.name !== "old"),
+      expected,
+    );
+    assert.deepEqual(
+      copied.filter((job) => job.name === "old").map(({ key, ...others }) => others),
+      [old],
+    );
+    assert.deepEqual(await target.getJobCounts("waiting", "delayed"), { waiting: 0, delayed: 4 });
+  });
+}
 
 test("an incomplete scheduler is left in Redis", async (t) => {
   const { name, source, redis } = await queues(t);

@@ -6,11 +6,12 @@ from collections.abc import Sequence
 
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import Job, log_removal
 from anvilmq_broker.domain.messages.jobs import DeletedJobs, DeleteJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.handlers.common import pins, receipts, removed_jobs, saving, subtrees
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
@@ -22,11 +23,26 @@ def delete_job(tx: Transaction, command: DeleteJob) -> Applied:
     if target is None:
         missing = DeletedJobs(0)
         return Applied(missing if command.allow_missing else rejections.job_not_found(command.ref), [])
+    if command.keep_for_parent and keep_for_parents(tx, [target]):
+        return Applied(DeletedJobs(0), [])
     deleted = subtrees.load(tx, [target]).jobs
     if (rejection := check(deleted, command.allowed, force=command.force)) is not None:
         return Applied(rejection, [])
     effects = delete_all(tx, deleted) + protocol.administered("delete", deleted)
     return Applied(DeletedJobs(len(deleted)), effects)
+
+
+def keep_for_parents(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
+    """Expire the children whose outcomes their parents may still read, and return their numbers.
+
+    Retention deletes them once their parents no longer need them (rule 1.12).
+    """
+    children = {job.number: job for job in jobs if job.terminal and job.level > 1}
+    kept = {number for (number,) in tx.db.run_each("outcomes_in_use", list(children))} if children else set()
+    for number, queue_id in tx.db.run_each("expire_jobs", sorted(kept)) if kept else []:
+        if lifecycle.prune_at_ms(children[number]) is None:
+            tx.count(queue_id, schema.own_counter(children[number].state), 1)
+    return kept
 
 
 def check(jobs: Sequence[Job], allowed: list[str] | None, *, force: bool) -> Rejection | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.jobs.job import Job
@@ -25,6 +25,14 @@ class Subtrees(NamedTuple):
     tops: Sequence[Job]
     jobs: list[Job]
     parents: dict[int, int]
+
+    def without(self, excluded: Container[int]) -> list[Job]:
+        """Return the requested jobs that are not excluded, and their descendants."""
+        numbers = {job.number for job in self.tops if job.number not in excluded}
+        for job in self.jobs:
+            if self.parents.get(job.number) in numbers:
+                numbers.add(job.number)
+        return [job for job in self.jobs if job.number in numbers]
 
 
 def descendants(tx: Transaction, job: Job) -> list[Job]:

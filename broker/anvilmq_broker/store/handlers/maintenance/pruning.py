@@ -2,7 +2,7 @@
 
 A child is kept until its parent completes or is deleted, because the parent may be retried (rule 1.12). A job that halts
 its group is kept until the group is resumed. When a pass finds such a job, it pins the job, which removes it from the
-retention indexes.
+retention indexes. The exception is a failed child that is marked as expendable, which stops blocking its parent.
 """
 
 from __future__ import annotations
@@ -17,11 +17,12 @@ from msgspec.structs import replace
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.maintenance import Prune, Pruned, Trim
 from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import retention_timers
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.common import pins, removed_jobs
+from anvilmq_broker.store.handlers.common import pins, removed_jobs, saving
 from anvilmq_broker.store.protocol import Applied, Effect, OverCount
-from anvilmq_broker.store.rows import bookkeeping
+from anvilmq_broker.store.rows import bookkeeping, job_rows
 from anvilmq_broker.store.schema import counter_of, queue_of
 from anvilmq_broker.store.transaction import Transaction
 
@@ -32,6 +33,8 @@ MAX_FREED_BYTES: Final = 16 << 20
 """Limits the deletions that one pass makes to free space. It exceeds what a batch normally adds."""
 MAX_TRIMMED: Final = 500
 """Maximum number of jobs that one command deletes because of counts above 0."""
+EXPENDABLE_HEADER: Final = "anvilmq-expendable"
+"""Lets a child's own retention remove it even though its failure blocks its parent."""
 _ROW_BYTES: Final = 512
 
 
@@ -39,13 +42,13 @@ def prune(tx: Transaction, group: list[Prune]) -> list[Applied]:
     """Delete up to `limit` expired rows of each kind per command."""
     results = []
     for command in group:
-        pruned = _prune_one(tx, command.limit)
+        pruned, effects = _prune_one(tx, command.limit)
         if command.free_space:
             early, unpinned = _delete_or_pin(tx, _expendable_jobs(tx))
             # Measure again, so that the adds in this batch can use the space.
             is_low = tx.db.bytes_to_free(refresh=True) > 0
             pruned = replace(pruned, early=early, more=pruned.more or unpinned or is_low)
-        results.append(Applied(pruned, []))
+        results.append(Applied(pruned, effects))
     return results
 
 
@@ -59,15 +62,17 @@ def trim(tx: Transaction, command: Trim) -> Applied:
         if len(rows) == limit:
             effects.append(OverCount(Trim(command.counts[index:])))
             break
-    _delete_or_pin(tx, sorted(set(rows)))
-    return Applied(Done(), effects)
+    rows, released = _detach_expendable(tx, sorted(set(rows)))
+    _delete_or_pin(tx, rows)
+    return Applied(Done(), effects + released)
 
 
-def _prune_one(tx: Transaction, limit: int) -> Pruned:
+def _prune_one(tx: Transaction, limit: int) -> tuple[Pruned, list[Effect]]:
     # Fetch one extra row to find out whether another pass is needed.
     own = tx.db.run("past_own_retention", tx.now_ms, limit + 1)
     others, scanned, more = _past_retention(tx, limit)
-    jobs, unpinned = _delete_or_pin(tx, own[:limit] + others)
+    expired, effects = _detach_expendable(tx, own[:limit] + others)
+    jobs, unpinned = _delete_or_pin(tx, expired)
     removed, more = jobs, more or unpinned
     next_due = retention_timers.due_times(tx.db, scanned, tx)
     tx.staged.retained |= next_due
@@ -92,7 +97,7 @@ def _prune_one(tx: Transaction, limit: int) -> Pruned:
             if delete == "delete_events":
                 tx.staged.must_fold |= max(old)[0] >= tx.cache.unfolded.first_event
     idle = _forget_idle_producers(tx, limit)
-    return Pruned(jobs, removed + idle, more or idle == limit)
+    return Pruned(jobs, removed + idle, more or idle == limit), effects
 
 
 def _forget_idle_producers(tx: Transaction, limit: int) -> int:
@@ -112,6 +117,23 @@ def _forget_idle_producers(tx: Transaction, limit: int) -> int:
         tx.db.run_rows("delete_producers", idle)
         staged.producers |= dict.fromkeys(producer_id for (producer_id,) in idle)
     return len(idle)
+
+
+def _detach_expendable(tx: Transaction, rows: list[Row]) -> tuple[list[Row], list[Effect]]:
+    """Stop parents from waiting for their expendable failed children, and mark those rows as no longer needed."""
+    failed = [number for number, is_needed, _, state, *_ in rows if is_needed and state > State.COMPLETED]
+    numbers = {
+        number
+        for number, headers in (tx.db.run_each("blocking_children", failed) if failed else [])
+        if EXPENDABLE_HEADER in (job_rows.unpack_strings(headers) or ())
+    }
+    if not numbers:
+        return rows, []
+    children = tx.load_many(sorted(numbers))
+    changes = saving.ChangeBuffer(tx, children)
+    changes.detach({child.number: child for child in children})
+    rows = [(number, is_needed and number not in numbers, *others) for number, is_needed, *others in rows]
+    return rows, changes.write()
 
 
 def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:

@@ -161,11 +161,14 @@ def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection
 
 def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
     trees, cursor = selection.load_subtrees(tx)
+    if command.keep_for_parent:
+        kept = removals.keep_for_parents(tx, trees.tops)
+        trees = trees._replace(tops=[job for job in trees.tops if job.number not in kept])
     blocked = removals.find_blocked(trees, command.filter.allowed, force=command.force)
     needed = {} if command.force else _needed_by_workflows(tx, trees, blocked)
     # Cleaning is routine, and keeps what retention keeps without reporting it as a problem.
     skipped, blocked = blocked if command.action is BulkAction.CLEAN else needed | blocked, needed | blocked
-    jobs = _deletable(trees, blocked)
+    jobs = trees.without(blocked)
     effects: list[Effect] = []
     removed: list[Job] = []
     while jobs:
@@ -189,7 +192,7 @@ def _needed_by_workflows(tx: Transaction, trees: Subtrees, blocked: Mapping[int,
     parents = {child: parent for parent, child, *_ in edges if child in nodes}
     unfinished = {job.number for job in tx.load_many(sorted({*parents.values()})) if job.state is not State.COMPLETED}
     needed = {child: rejections.needed_by_workflow(nodes[child]) for child in parents if parents[child] in unfinished}
-    removed = {job.number for job in _deletable(trees, {**blocked, **needed})}
+    removed = {job.number for job in trees.without({**blocked, **needed})}
     return {number: rejection for number, rejection in needed.items() if number not in removed}
 
 
@@ -208,20 +211,10 @@ def _released_subtrees(tx: Transaction, command: BulkBatch, parents: list[int]) 
     while released:
         trees = subtrees.load(tx, released)
         jobs |= {
-            job.number: job
-            for job in _deletable(trees, removals.find_blocked(trees, command.filter.allowed, force=False))
+            job.number: job for job in trees.without(removals.find_blocked(trees, command.filter.allowed, force=False))
         }
         released = released[len(trees.tops) :]
     return list(jobs.values())
-
-
-def _deletable(trees: Subtrees, blocked: Mapping[int, Rejection]) -> list[Job]:
-    """Return the requested jobs that are not blocked, and their descendants."""
-    numbers = {job.number for job in trees.tops} - blocked.keys()
-    for job in trees.jobs:
-        if trees.parents.get(job.number) in numbers:
-            numbers.add(job.number)
-    return [job for job in trees.jobs if job.number in numbers]
 
 
 def _result(changed: int, trees: Subtrees, rejected: Mapping[int, Rejection], cursor: BulkCursor | None) -> BulkResult:

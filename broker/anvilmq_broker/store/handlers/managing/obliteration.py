@@ -57,12 +57,13 @@ def _run_step(tx: Transaction, queue: Queue, command: BulkBatch) -> Applied:
     current = tx.controls(queue)
     paused = current if current.paused_at_ms else controls.pause(current, _PAUSE_REASON, tx.now_ms)
     effects = settings.save(tx, queue, replace(paused, obliterated=False))
-    effects += removals.delete_all(tx, trees.jobs) + administered(command.action, trees.jobs)
+    jobs = trees.without(removals.keep_for_parents(tx, trees.tops)) if command.keep_for_parent else trees.jobs
+    effects += removals.delete_all(tx, jobs) + administered(command.action, jobs)
     if cursor is None and (_delete_keys(tx, queue) or gate.delete_empty(tx, queue, MAX_KEYS)):
         cursor = command.cursor
     if cursor is None:
         effects += settings.forget(tx, queue)
-    return Applied(BulkResult(len(trees.jobs), next=cursor), effects)
+    return Applied(BulkResult(len(jobs), next=cursor), effects)
 
 
 def _verify(tx: Transaction, command: BulkBatch) -> BulkResult | Rejection:

@@ -1,0 +1,49 @@
+import { integer } from "../common/validation";
+import * as api from "../generated/api";
+import { MAX_BATCH_ITEMS } from "../transport/batches";
+import type { Request } from "../transport/codec";
+import type { Connection } from "../transport/connection";
+
+const MAX_SKIP = 2 ** 31 - 1;
+
+/** Returns an inclusive range of the jobs that match a query. An `end` of -1 means the last job. */
+export async function listJobs(
+  connection: Connection,
+  query: Request<"ListJobs">,
+  start = 0,
+  end = -1,
+): Promise<api.Job[]> {
+  integer(0)(start, "start");
+  integer(-1, Number.MAX_SAFE_INTEGER)(end, "end");
+  const stop = end === -1 ? Infinity : end + 1;
+  const canSkip = start > 0 && (await connection.supports("ranges"));
+  const jobs: api.Job[] = [];
+  let position = 0;
+  let pageToken = "";
+  while (Math.max(start, position) < stop) {
+    const skip = canSkip ? Math.max(0, start - position) : 0;
+    const pageSize = Math.min(stop - position - skip, MAX_BATCH_ITEMS);
+    const request = { view: api.JobView.FULL, skipTotal: true, ...query, pageSize, pageToken, skip: skip || undefined };
+    const page = await connection.call("ListJobs", request);
+    position += page.skipped;
+    jobs.push(...page.jobs.slice(Math.max(0, start - position)));
+    position += page.jobs.length;
+    pageToken = page.nextPageToken;
+    if (!pageToken) break;
+  }
+  return jobs;
+}
+
+/** Counts the jobs that match a filter. An older broker ignores part of it, so its jobs are checked with `matches`. */
+export async function countJobs(
+  connection: Connection,
+  filter: Request<"ListJobs">["filter"],
+  matches: (job: api.Job) => boolean,
+): Promise<number> {
+  const skip = (await connection.supports("ranges")) ? MAX_SKIP : undefined;
+  let count = 0;
+  for await (const page of connection.pages("ListJobs", { filter, skip, skipTotal: true, pageSize: MAX_BATCH_ITEMS })) {
+    count += page.skipped + page.jobs.filter(matches).length;
+  }
+  return count;
+}

@@ -1,0 +1,95 @@
+// The fields of a job at each stage of its life, for each way of obtaining it. options.test.ts covers the ways of adding it.
+import { once } from "node:events";
+import { test } from "node:test";
+import type * as Bull from "bullmq";
+import { eventually } from "../peer";
+import { compare, fieldsOf, HOUR, sides } from "./support";
+
+test("a job that fails, is retried and completes", async (t) => {
+  await compare(sides(t), async (side, queueName) => {
+    const queue = side.queue(queueName);
+    const seen: [string, unknown][] = [];
+    const note = (stage: string, job: Bull.Job | undefined) => seen.push([stage, fieldsOf(job)]);
+    const run = async (event: "failed" | "completed", count: number, processor: Bull.Processor) => {
+      const observe: Bull.Processor = (job) => {
+        note("processor", job);
+        return processor(job);
+      };
+      const worker = side.worker(queueName, observe, { name: "mailer" });
+      const outcomes: unknown[] = [];
+      worker.on(event, (job?: Bull.Job) => outcomes.push(fieldsOf(job)));
+      await eventually(() => outcomes.length, count);
+      await worker.close();
+      seen.push([event, outcomes]);
+      note("getJob", await queue.getJob("a"));
+      note("getJobs", (await queue.getJobs([event]))[0]);
+    };
+    const job = await queue.add("job", { n: 1 }, { jobId: "a", attempts: 2, deduplication: { id: "key" } });
+    await run("failed", 2, async (running) => {
+      await running.updateProgress({ step: running.attemptsMade });
+      throw new Error("broken");
+    });
+    await job.retry();
+    note("retried", await queue.getJob("a"));
+    await run("completed", 1, async () => ({ ok: true }));
+    await job.retry("completed");
+    note("retried after completing", await side.bullmq.Job.fromId(queue, "a"));
+    return seen;
+  });
+});
+
+test("a job that completes on its second attempt, and one that is edited", async (t) => {
+  await compare(sides(t), async (side, queueName) => {
+    const queue = side.queue(queueName);
+    await queue.add("flaky", {}, { jobId: "flaky", attempts: 2 });
+    const worker = side.worker(queueName, async (job) => job.attemptsMade || Promise.reject(new Error("broken")));
+    await once(worker, "completed");
+    await worker.close();
+    const edited = await queue.add("edited", {}, { jobId: "edited", delay: HOUR });
+    await edited.updateData({ n: 2 });
+    await edited.promote();
+    await edited.changePriority({ priority: 3 });
+    return [await queue.getJob("flaky"), edited, await queue.getJob("edited")].map(fieldsOf);
+  });
+});
+
+test("a job that fails by stalling", async (t) => {
+  await compare(sides(t), async (side, queueName) => {
+    const queue = side.queue(queueName);
+    await queue.add("job", {}, { jobId: "a" });
+    const options = { lockDuration: 1000, maxStalledCount: 0, stalledInterval: 200 };
+    await side.worker(queueName, null, options).getNextJob("abandoned");
+    side.worker(queueName, async () => {}, options);
+    await eventually(() => queue.getJobState("a"), "failed");
+    // The broker fails the job without an exception, so there is no stack trace.
+    return { ...fieldsOf(await queue.getJob("a")), stacktrace: 0 };
+  });
+});
+
+test("the jobs of a flow, and a child that is added later", async (t) => {
+  await compare(sides(t), async (side, queueName) => {
+    const queue = side.queue(queueName);
+    const children = [{ name: "child", queueName, opts: { jobId: "child", failParentOnFailure: true } }];
+    const tree = await side.flows.add({ name: "root", queueName, data: {}, opts: { jobId: "root" }, children });
+    const parent = { id: "root", queue: queue.qualifiedName };
+    const late = await queue.add("late", {}, { jobId: "late", parent, delay: HOUR });
+    const stored = await side.flows.getFlow({ id: "root", queueName });
+    const byId = stored.children?.map(({ job }) => job).sort((a, b) => a.name.localeCompare(b.name)) ?? [];
+    const seen = [tree.job, late, stored.job, ...byId].map(fieldsOf);
+    side.worker(queueName, () => Promise.reject(new Error("broken")));
+    await eventually(() => queue.getJobState("root"), "failed");
+    // No worker starts the parent in order to fail it.
+    return [...seen, { ...fieldsOf(await queue.getJob("root")), stacktrace: 0, has: [] }];
+  });
+});
+
+test("a scheduled job", async (t) => {
+  await compare(sides(t), async (side, queueName) => {
+    const template = { name: "report", data: { n: 1 }, opts: { attempts: 2, priority: 3 } };
+    await side.queue(queueName).upsertJobScheduler("hourly", { every: HOUR }, template);
+    const job = await side.worker(queueName).getNextJob("token");
+    const { attempts, priority, repeat } = job.opts as Bull.JobsOptions & { repeat?: Bull.RepeatOptions };
+    // Its ID differs, and BullMQ keeps its own state in the options.
+    return { ...fieldsOf(job), id: "", opts: [attempts, priority, repeat?.every] };
+  });
+});

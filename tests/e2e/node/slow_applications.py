@@ -1,0 +1,35 @@
+"""Applications that take long to install or build. `make e2e-applications` runs these tests."""
+
+import json
+import subprocess
+import urllib.request
+
+import pytest
+
+from tests.e2e.node import applications
+from tests.e2e.node.commands import environment, run
+from tests.support.broker_process import free_ports
+
+pytestmark = pytest.mark.timeout(2 * applications.TIMEOUT)
+
+
+@pytest.mark.parametrize(("version", "manager"), [(10, "npm"), (11, "pnpm")])
+def test_nest_application(tmp_path, broker_url, version, manager):
+    # This release of bullmq-otel depends on BullMQ 5 itself, so only an override replaces its copy.
+    applications.check_nest(tmp_path, broker_url, version, "bullmq-otel@1", manager=manager)
+
+
+def test_next_application(tmp_path, broker_url):
+    project = applications.migrate(tmp_path, "next", "next@16", "react@19", "react-dom@19")
+    settings = applications.settings(broker_url) | {"NEXT_TELEMETRY_DISABLED": "1"}
+    run("node_modules/.bin/next", "build", cwd=project, timeout=applications.TIMEOUT, **settings)
+    (port,) = free_ports(1)
+    command = ["node_modules/.bin/next", "start", "--hostname", "127.0.0.1", "--port", str(port)]
+    with subprocess.Popen(command, cwd=project, env=environment(**settings), stdout=subprocess.PIPE) as server:
+        try:
+            assert any(b"Ready" in line for line in server.stdout)
+            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+            with opener.open(f"http://127.0.0.1:{port}/signup", data=b"", timeout=60) as response:
+                assert json.load(response) == {"state": "waiting"}
+        finally:
+            server.terminate()
