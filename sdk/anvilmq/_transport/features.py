@@ -15,6 +15,8 @@ from anvilmq_proto.v1.types_pb2 import JobPolicy, JobSpec
 
 _FIELDS_OF_FEATURE: Final = {
     "backfill": "TriggerSchedulerRequest.tick_at_ms",
+    "child_removal": """DeleteJobRequest.keep_for_parent CleanQueueRequest.remove_parents
+        CleanQueueRequest.keep_for_parent ObliterateQueueRequest.keep_for_parent""",
     "custom_ids": "JobSpec.custom_id JobFilter.custom_id GetJobRequest.custom_id",
     "dead_letters": "QueueConfig.dead_letter_queue QueueConfig.dead_letter_job",
     "durable_handlers": "RetryJobRequest.restart AddFlowMergeRequest.call Settlement.waits",
@@ -29,6 +31,8 @@ _FIELDS_OF_FEATURE: Final = {
     "job_history": "JobSpec.history",
     "parent_ids": "AddFlowMergeRequest.job_id",
     "priority_filters": "JobFilter.prioritized CleanQueueRequest.prioritized GetQueueRequest.count_prioritized",
+    "ranges": """JobFilter.priority JobFilter.due_before_at_ms ListJobsRequest.skip ListJobsRequest.omit_payloads
+        ListJobLogsRequest.skip GetChildrenValuesRequest.omit_values""",
     "redrive": "QueueConfig.dead_letter_expired",
     "retention_counts": "JobPolicy.keep_completed JobPolicy.keep_failed SettleJobsRequest.retention",
     "strict_rate_limits": "RateLimit.strict",

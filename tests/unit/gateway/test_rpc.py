@@ -57,6 +57,7 @@ async def test_server_info_lists_supported_features(harness) -> None:
         "queues",
         "failure_filters",
         "dead_letters",
+        "redrive",
         "durable_handlers",
         "backfill",
         "graphs",
@@ -71,6 +72,7 @@ async def test_server_info_lists_supported_features(harness) -> None:
         "ranges",
         "child_removal",
         "acknowledged_reports",
+        "durable_outcomes",
     ]
 
 
