@@ -136,7 +136,7 @@ class Admin:
     async def list_job_logs(
         self, request: job.ListJobLogsRequest, *, timeout_s: float | None = None
     ) -> job.ListJobLogsResponse:
-        """Return a page of a job's last 1,000 log lines, oldest first.
+        """Return a page of a job's log lines, oldest first.
 
         Raises:
             JobNotFound: The job does not exist.

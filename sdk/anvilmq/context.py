@@ -32,6 +32,8 @@ V = TypeVar("V")
 MAX_PROGRESS_BYTES: Final = 64 << 10
 MAX_LEVEL_BYTES: Final = 16
 MAX_LINE_BYTES: Final = 4 << 10
+MAX_REASON_BYTES: Final = 64
+MAX_MESSAGE_BYTES: Final = 1 << 10
 
 
 class Interrupted(asyncio.CancelledError):
@@ -224,8 +226,31 @@ class Job(DurableCalls):
             raise ValueError(f"progress must be at most {MAX_PROGRESS_BYTES} bytes of JSON, got {len(encoded)}")
         self._attempt.reports.report_progress(self._attempt, encoded.decode())
 
+    def set_blocked(self, reason: str, message: str = "") -> None:
+        """Report that the job is waiting for something that may need attention.
+
+        `anvilmq job why`, `anvilmq doctor`, the dashboard and the job's scheduler show the report until `clear_blocked`
+        is called or the attempt ends. It does not affect how the job runs. Brokers before version 0.3 ignore it.
+
+        Args:
+            reason: A short code, such as "LockHeld", which is truncated to 64 bytes.
+            message: An explanation, which is truncated to 1 KiB.
+
+        Raises:
+            ValueError: The reason is empty.
+        """
+        reason = option_values.storable_text("".join(filter(str.isprintable, reason)), MAX_REASON_BYTES)
+        if not reason:
+            raise ValueError("reason must not be empty. Use clear_blocked() to withdraw a report.")
+        message = option_values.storable_text(message, MAX_MESSAGE_BYTES)
+        self._attempt.reports.report_blocked(self._attempt, reason, message)
+
+    def clear_blocked(self) -> None:
+        """Withdraw the report that `set_blocked` made."""
+        self._attempt.reports.report_blocked(self._attempt, "", "")
+
     def log(self, line: str, *, level: str = "info") -> None:
-        """Append a line to the job's log. The broker keeps the last 1,000 lines.
+        """Append a line to the job's log. The broker keeps 1,000 lines: the first 100 and the most recent.
 
         Args:
             line: The message, which is truncated to 4 KiB.

@@ -71,6 +71,10 @@ class ScheduleOptions(TimingOptions, total=False):
             "all".
         max_catch_up_runs: The most runs that `catch_up="all"` starts, from 1 to 1,000. Defaults to 100.
         starting_deadline: Skip runs that are overdue by more than this duration.
+        overdue_after: Report the scheduler as overdue if no run succeeds within this time of a tick. Defaults to the
+            schedule's interval, but at least an hour and at most a day.
+        latest_waits: Let only the latest tick wait, as a Kubernetes CronJob does. It replaces a run that has not
+            started, and with "forbid" it starts when the previous run has finished.
         suspended: Whether the scheduler is paused. None keeps the stored value, so a deployment does not resume a
             scheduler that was paused manually.
         description: A description of up to 1 KiB.
@@ -82,6 +86,8 @@ class ScheduleOptions(TimingOptions, total=False):
     catch_up: CatchUp | None
     max_catch_up_runs: int | None
     starting_deadline: Duration | None
+    overdue_after: Duration | None
+    latest_waits: bool | None
     suspended: bool | None
     description: str | None
     parameters: Mapping[str, Any] | None
@@ -144,6 +150,7 @@ class Scheduler(msgspec.Struct, frozen=True):
         last_result: The final state of the run that finished most recently.
         last_success_at: When a run last completed.
         consecutive_failures: The number of failed runs since the last success.
+        overdue_at: The time from which the scheduler is overdue unless a run succeeds.
         run_count: The number of scheduled runs started.
         skipped_count: The number of runs that the concurrency policy skipped or the broker rejected.
         missed_count: The number of runs dropped after downtime.
@@ -189,6 +196,9 @@ class Scheduler(msgspec.Struct, frozen=True):
     last_result: str | None = None
     last_success_at: datetime | None = None
     consecutive_failures: int = 0
+    overdue_after: timedelta | None = None
+    latest_waits: bool = False
+    overdue_at: datetime | None = None
 
 
 class SchedulePreview(msgspec.Struct, frozen=True):
@@ -362,6 +372,9 @@ def read(message: pb.Scheduler, outcome: UpsertOutcome | None = None) -> Schedul
         catch_up=proto_values.enum_name(pb.CatchUpPolicy, spec.catch_up),
         max_catch_up_runs=spec.max_catch_up_runs,
         starting_deadline=timedelta(milliseconds=spec.starting_deadline_ms) if spec.starting_deadline_ms else None,
+        overdue_after=timedelta(milliseconds=spec.overdue_after_ms) if spec.overdue_after_ms else None,
+        latest_waits=spec.latest_waits,
+        overdue_at=proto_values.to_datetime(message.health.overdue_at_ms),
         suspended=spec.suspended,
         description=spec.description,
         owner=Owner(owner.kind, owner.namespace, owner.name) if message.HasField("owner") else None,
@@ -419,6 +432,8 @@ _SPEC_FIELDS: Final[dict[str, _Field]] = {
     "catch_up": ("catch_up", option_values.one_of(pb.CatchUpPolicy)),
     "max_catch_up_runs": ("max_catch_up_runs", option_values.integer),
     "starting_deadline": ("starting_deadline_ms", option_values.positive_ms),
+    "overdue_after": ("overdue_after_ms", option_values.positive_ms),
+    "latest_waits": ("latest_waits", option_values.flag),
     "suspended": ("suspended", option_values.flag),
     "description": ("description", option_values.text),
 }

@@ -87,7 +87,7 @@ class Reader:
             return response
         job = response.job
         if job.state == State.ACTIVE:
-            return JobFound(self._with_lease(job))
+            return JobFound(self._with_leases([job])[0])
         if job.wait is None or job.wait.reason != WaitReason.NEXT:
             return response
         return JobFound(msgspec.structs.replace(job, wait=self._explain_ready_job(job.queue, job.wait)))
@@ -108,8 +108,7 @@ class Reader:
         if not isinstance(response, JobPage):
             return response
         jobs, after = _truncate(response.jobs, response.next)
-        if any(job.state == State.ACTIVE for job in jobs):
-            jobs = [self._with_lease(job) if job.state == State.ACTIVE else job for job in jobs]
+        jobs = self._with_leases(jobs)
         finished_ms = response.next_finished_ms if len(jobs) == len(response.jobs) else jobs[-1].finished_at_ms
         return msgspec.structs.replace(response, jobs=jobs, next=after, next_finished_ms=finished_ms)
 
@@ -117,29 +116,41 @@ class Reader:
         if not isinstance(response, QueuePage):
             return response
         workers, activity = self._sessions.worker_counts(), self._telemetry.queue_totals()
+        blocked = {item.queue: item for item in reversed(self._store.blocked_jobs())}
         queues = []
         for queue in response.queues:
             added, completed, failed, *_ = activity.get(queue.name, [0, 0, 0])
             totals = (added, completed, failed) if self._telemetry.tracks(queue.name) else None
             total = activity.get(queue.name)
             recent = self._telemetry.history.recent(queue.name, total, now_ms) if total else None
-            queues.append(msgspec.structs.replace(queue, workers=workers[queue.name], totals=totals, recent=recent))
+            queues.append(
+                msgspec.structs.replace(
+                    queue, workers=workers[queue.name], totals=totals, recent=recent, blocked=blocked.get(queue.name)
+                )
+            )
         return QueuePage(queues, response.next)
 
     def _annotate_schedulers(self, response: QueryResult, now_ms: int) -> QueryResult:
         match response:
             case SchedulerFound(scheduler):
-                return SchedulerFound(self._with_unserved_queue(scheduler, now_ms), response.recent_runs)
+                return SchedulerFound(self._with_obstacles([scheduler], now_ms)[0], response.recent_runs)
             case SchedulerPage(schedulers):
-                return SchedulerPage([self._with_unserved_queue(item, now_ms) for item in schedulers], response.next)
+                return SchedulerPage(self._with_obstacles(schedulers, now_ms), response.next)
             case DefinitionPage(definitions):
-                return DefinitionPage([self._with_unserved_queue(item, now_ms) for item in definitions], response.next)
+                return DefinitionPage(self._with_obstacles(definitions, now_ms), response.next)
         return response
 
-    def _with_unserved_queue(self, record: Record, now_ms: int) -> Record:
-        unserved = (name for name in record.health.waiting_queues if not self._sessions.is_served(name))
-        queue = next((name for name in unserved if not self._store.is_held(name, now_ms)), "")
-        return msgspec.structs.replace(record, health=msgspec.structs.replace(record.health, unserved_queue=queue))
+    def _with_obstacles(self, records: list[Record], now_ms: int) -> list[Record]:
+        """Add each scheduler's queue that lacks a worker, and its oldest blocked job."""
+        blocked = {item.scheduler: item for item in reversed(self._store.blocked_jobs())}
+
+        def annotate(record: Record) -> Record:
+            unserved = (name for name in record.health.waiting_queues if not self._sessions.is_served(name))
+            queue = next((name for name in unserved if not self._store.is_held(name, now_ms)), "")
+            health = msgspec.structs.replace(record.health, unserved_queue=queue, blocked=blocked.get(record.name))
+            return msgspec.structs.replace(record, health=health)
+
+        return [annotate(record) for record in records]
 
     def _queue_metrics(self, query: GetQueueMetrics, now_ms: int) -> QueryResult:
         response = self._store.query(GetQueue(query.queue), now_ms)
@@ -148,8 +159,20 @@ class Reader:
         telemetry = self._telemetry
         return QueueMetrics(telemetry.history.points(query, now_ms) if telemetry.tracks(query.queue) else [])
 
-    def _with_lease(self, job: JobRecord) -> JobRecord:
-        return msgspec.structs.replace(job, lease_expires_at_ms=self._leases.expires_at_ms(job.number))
+    def _with_leases(self, jobs: list[JobRecord]) -> list[JobRecord]:
+        """Add the lease expiry time of each active job, and what blocks it."""
+        active = [job.number for job in jobs if job.state == State.ACTIVE]
+        if not active:
+            return jobs
+        blocked = {item.job.number: item for item in self._store.blocked_jobs(min(active), max(active))}
+        return [
+            msgspec.structs.replace(
+                job, lease_expires_at_ms=self._leases.expires_at_ms(job.number), blocked=blocked.get(job.number)
+            )
+            if job.state == State.ACTIVE
+            else job
+            for job in jobs
+        ]
 
 
 def _truncate(jobs: list[JobRecord], next: int | None) -> tuple[list[JobRecord], int | None]:

@@ -1,7 +1,8 @@
-"""Metrics for the results of each scheduler's runs."""
+"""Metrics for the results of each scheduler's runs, and for blocked jobs."""
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Final
 
 from anvilmq_broker.metrics import Gauge, Snapshot
@@ -11,7 +12,7 @@ MAX_SCHEDULERS: Final = 500
 
 
 def snapshot(store: Store) -> Snapshot:
-    """Return gauges for a bounded number of schedulers."""
+    """Return gauges for a bounded number of schedulers and blocked jobs."""
     successes = Gauge(
         "anvilmq_scheduler_last_success_timestamp_seconds",
         "Unix time at which a run last completed, or 0 if none has. Reported for the 500 oldest schedulers.",
@@ -22,7 +23,19 @@ def snapshot(store: Store) -> Snapshot:
         "Failed runs since the last success. Reported for the 500 oldest schedulers.",
         "scheduler",
     )
-    for name, success_ms, count in store.scheduler_results(MAX_SCHEDULERS):
+    overdue = Gauge(
+        "anvilmq_scheduler_overdue_timestamp_seconds",
+        "Unix time from which the scheduler is overdue unless a run succeeds. Reported for the 500 oldest schedulers.",
+        "scheduler",
+    )
+    for name, success_ms, count, overdue_ms in store.scheduler_results(MAX_SCHEDULERS):
         successes.set(success_ms / 1000, (name,))
         failures.set(count, (name,))
-    return [successes.family(), failures.family()]
+        if overdue_ms:
+            overdue.set(overdue_ms / 1000, (name,))
+    blocked = Gauge(
+        "anvilmq_jobs_blocked", "Running jobs that their workers report as blocked, up to 1,000 in total.", "queue"
+    )
+    for queue, count in Counter(item.queue for item in store.blocked_jobs()).items():
+        blocked.set(count, (queue,))
+    return [successes.family(), failures.family(), overdue.family(), blocked.family()]

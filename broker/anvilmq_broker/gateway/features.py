@@ -33,5 +33,7 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "child_removal",
     "acknowledged_reports",
     "durable_outcomes",
+    "blocked_jobs",
+    "scheduler_deadlines",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

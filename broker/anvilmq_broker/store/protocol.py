@@ -18,7 +18,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.events import Run
 from anvilmq_broker.domain.jobs.job import Change, Job
 from anvilmq_broker.domain.messages.attempts import Delivery, LeaseOptions
-from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.common import Blocked, JobRef
 from anvilmq_broker.domain.messages.events import Position
 from anvilmq_broker.domain.messages.jobs import GetJob
 from anvilmq_broker.domain.messages.maintenance import Trim
@@ -35,6 +35,7 @@ T = TypeVar("T")
 
 NOT_RENDERED: Final = Rejection("NOT_READY", "the template is still being rendered; retry the request")
 """A placeholder for the result of unfinished background work. Handlers turn it into an AwaitingRender outcome."""
+MAX_BLOCKED_JOBS: Final = 1_000
 BLOCKED: Final = Rejection("NOT_READY", "a bulk add with the same key or group is in progress; retry the request")
 """The outcome of a command that changed nothing, and that the engine must repeat after the current bulk add."""
 
@@ -422,8 +423,11 @@ class Store(Protocol):
     def group_counts(self) -> dict[tuple[str, GroupState], int]:
         """Return the committed number of groups per (queue, state), without querying the database."""
 
-    def scheduler_results(self, limit: int) -> list[tuple[str, int, int]]:
-        """Return the name, last success time and consecutive failures of the oldest `limit` schedulers."""
+    def scheduler_results(self, limit: int) -> list[tuple[str, int, int, int]]:
+        """Return the name, last success time, consecutive failures and overdue time of the oldest schedulers."""
+
+    def blocked_jobs(self, low: int = 0, high: int = 2**62) -> list[Blocked]:
+        """Return up to MAX_BLOCKED_JOBS blocked jobs in a range of job numbers, oldest first."""
 
     def queue_controls(self) -> dict[str, QueueControls]:
         """Return the committed settings, pauses and owner of every queue, without querying the database."""

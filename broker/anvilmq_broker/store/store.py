@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from anvilmq_broker.domain.commands import Command, Query, QueryResult
 from anvilmq_broker.domain.errors import StoreError
-from anvilmq_broker.domain.messages.common import LeaseRef
+from anvilmq_broker.domain.messages.common import Blocked, JobRef, LeaseRef
 from anvilmq_broker.domain.messages.jobs import GetJob
 from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.domain.messages.queues import QueueControls
@@ -108,8 +108,15 @@ class SqlStore:
     def group_counts(self) -> dict[tuple[str, GroupState], int]:
         return group_queries.counts(self.cache)
 
-    def scheduler_results(self, limit: int) -> list[tuple[str, int, int]]:
+    def scheduler_results(self, limit: int) -> list[tuple[str, int, int, int]]:
         return list(self._require_open().run("oldest_scheduler_results", limit))
+
+    def blocked_jobs(self, low: int = 0, high: int = 2**62) -> list[Blocked]:
+        rows = self._require_open().run("blocked_jobs", low, high, protocol.MAX_BLOCKED_JOBS)
+        return [
+            Blocked(JobRef(number, created_ms), self.cache.queue_names[queue_id], scheduler or "", *details)
+            for number, created_ms, queue_id, scheduler, *details in rows
+        ]
 
     def queue_controls(self) -> dict[str, QueueControls]:
         return {name: queue.controls for name, queue in self.cache.queues.items()}

@@ -61,7 +61,7 @@ class FlowTarget(_message.Message):
     def __init__(self, template: _Optional[str] = ..., parameters_json: _Optional[str] = ...) -> None: ...
 
 class SchedulerSpec(_message.Message):
-    __slots__ = ("schedule", "job", "flow", "concurrency_policy", "catch_up", "max_catch_up_runs", "starting_deadline_ms", "suspended", "description")
+    __slots__ = ("schedule", "job", "flow", "concurrency_policy", "catch_up", "max_catch_up_runs", "starting_deadline_ms", "suspended", "description", "overdue_after_ms", "latest_waits")
     SCHEDULE_FIELD_NUMBER: _ClassVar[int]
     JOB_FIELD_NUMBER: _ClassVar[int]
     FLOW_FIELD_NUMBER: _ClassVar[int]
@@ -71,6 +71,8 @@ class SchedulerSpec(_message.Message):
     STARTING_DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     SUSPENDED_FIELD_NUMBER: _ClassVar[int]
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    OVERDUE_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    LATEST_WAITS_FIELD_NUMBER: _ClassVar[int]
     schedule: Schedule
     job: _types_pb2.JobSpec
     flow: FlowTarget
@@ -80,7 +82,9 @@ class SchedulerSpec(_message.Message):
     starting_deadline_ms: int
     suspended: bool
     description: str
-    def __init__(self, schedule: _Optional[_Union[Schedule, _Mapping]] = ..., job: _Optional[_Union[_types_pb2.JobSpec, _Mapping]] = ..., flow: _Optional[_Union[FlowTarget, _Mapping]] = ..., concurrency_policy: _Optional[_Union[ConcurrencyPolicy, str]] = ..., catch_up: _Optional[_Union[CatchUpPolicy, str]] = ..., max_catch_up_runs: _Optional[int] = ..., starting_deadline_ms: _Optional[int] = ..., suspended: bool = ..., description: _Optional[str] = ...) -> None: ...
+    overdue_after_ms: int
+    latest_waits: bool
+    def __init__(self, schedule: _Optional[_Union[Schedule, _Mapping]] = ..., job: _Optional[_Union[_types_pb2.JobSpec, _Mapping]] = ..., flow: _Optional[_Union[FlowTarget, _Mapping]] = ..., concurrency_policy: _Optional[_Union[ConcurrencyPolicy, str]] = ..., catch_up: _Optional[_Union[CatchUpPolicy, str]] = ..., max_catch_up_runs: _Optional[int] = ..., starting_deadline_ms: _Optional[int] = ..., suspended: bool = ..., description: _Optional[str] = ..., overdue_after_ms: _Optional[int] = ..., latest_waits: bool = ...) -> None: ...
 
 class Scheduler(_message.Message):
     __slots__ = ("name", "spec", "owner", "uid", "content_hash", "next_tick_at_ms", "last_tick_at_ms", "last_job_id", "last_flow_id", "last_state", "run_count", "skipped_count", "missed_count", "problem_reason", "problem_message", "created_at_ms", "updated_at_ms", "health")

@@ -561,7 +561,7 @@ class Checkpoint(_message.Message):
     def __init__(self, kind: _Optional[_Union[CheckpointKind, str]] = ..., name: _Optional[str] = ..., status: _Optional[_Union[CheckpointStatus, str]] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., signal: _Optional[str] = ..., child_job_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., turn: _Optional[int] = ..., after_turn: _Optional[int] = ..., sequence: _Optional[int] = ..., signals: _Optional[_Iterable[str]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., tries: _Optional[int] = ..., failed_tries: _Optional[_Iterable[_Union[FailedTry, _Mapping]]] = ..., abandoned: bool = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "starts_before_retry", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview", "custom_id", "jobless", "checkpoints")
+    __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "starts_before_retry", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview", "custom_id", "jobless", "checkpoints", "blocked")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -625,6 +625,7 @@ class Job(_message.Message):
     CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
     JOBLESS_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
+    BLOCKED_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     queue: str
     name: str
@@ -674,7 +675,20 @@ class Job(_message.Message):
     custom_id: str
     jobless: bool
     checkpoints: _containers.RepeatedCompositeFieldContainer[Checkpoint]
-    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., starts_before_retry: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: bool = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ..., custom_id: _Optional[str] = ..., jobless: bool = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ...) -> None: ...
+    blocked: Blocked
+    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., starts_before_retry: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: bool = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ..., custom_id: _Optional[str] = ..., jobless: bool = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ...) -> None: ...
+
+class Blocked(_message.Message):
+    __slots__ = ("reason", "message", "job_id", "since_at_ms")
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    SINCE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    reason: str
+    message: str
+    job_id: str
+    since_at_ms: int
+    def __init__(self, reason: _Optional[str] = ..., message: _Optional[str] = ..., job_id: _Optional[str] = ..., since_at_ms: _Optional[int] = ...) -> None: ...
 
 class JobCounts(_message.Message):
     __slots__ = ("waiting", "delayed", "active", "waiting_children", "completed", "failed", "cancelled")
@@ -762,15 +776,19 @@ class JobLogLine(_message.Message):
     def __init__(self, at_ms: _Optional[int] = ..., level: _Optional[str] = ..., line: _Optional[str] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class RunHealth(_message.Message):
-    __slots__ = ("last_result", "last_message", "last_success_at_ms", "consecutive_failures", "unserved_queue")
+    __slots__ = ("last_result", "last_message", "last_success_at_ms", "consecutive_failures", "unserved_queue", "blocked", "overdue_at_ms")
     LAST_RESULT_FIELD_NUMBER: _ClassVar[int]
     LAST_MESSAGE_FIELD_NUMBER: _ClassVar[int]
     LAST_SUCCESS_AT_MS_FIELD_NUMBER: _ClassVar[int]
     CONSECUTIVE_FAILURES_FIELD_NUMBER: _ClassVar[int]
     UNSERVED_QUEUE_FIELD_NUMBER: _ClassVar[int]
+    BLOCKED_FIELD_NUMBER: _ClassVar[int]
+    OVERDUE_AT_MS_FIELD_NUMBER: _ClassVar[int]
     last_result: JobState
     last_message: str
     last_success_at_ms: int
     consecutive_failures: int
     unserved_queue: str
-    def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ...) -> None: ...
+    blocked: Blocked
+    overdue_at_ms: int
+    def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ..., overdue_at_ms: _Optional[int] = ...) -> None: ...

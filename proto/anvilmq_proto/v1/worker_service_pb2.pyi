@@ -472,16 +472,18 @@ class RenewLeasesResponse(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., interrupts: _Optional[_Iterable[_Union[Interrupt, _Mapping]]] = ...) -> None: ...
 
 class ReportProgressRequest(_message.Message):
-    __slots__ = ("job_id", "lease_token", "progress_json", "without_lease")
+    __slots__ = ("job_id", "lease_token", "progress_json", "without_lease", "blocked")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_JSON_FIELD_NUMBER: _ClassVar[int]
     WITHOUT_LEASE_FIELD_NUMBER: _ClassVar[int]
+    BLOCKED_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     lease_token: str
     progress_json: str
     without_lease: bool
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., progress_json: _Optional[str] = ..., without_lease: bool = ...) -> None: ...
+    blocked: _types_pb2.Blocked
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., progress_json: _Optional[str] = ..., without_lease: bool = ..., blocked: _Optional[_Union[_types_pb2.Blocked, _Mapping]] = ...) -> None: ...
 
 class ReportProgressResponse(_message.Message):
     __slots__ = ()

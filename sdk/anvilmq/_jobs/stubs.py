@@ -24,6 +24,7 @@ class Reports:
 
     Attributes:
         progress: The values passed to `Job.progress`, in order.
+        blocked: The reason and message from `Job.set_blocked`, or None if the job is not blocked.
         lines: The lines passed to `Job.log`, in order.
         steps: The results that `Job.step` saved, by name.
     """
@@ -32,11 +33,15 @@ class Reports:
 
     def __init__(self) -> None:
         self.progress: list[Any] = []
+        self.blocked: tuple[str, str] | None = None
         self.lines: list[str] = []
         self.steps: dict[str, Any] = {}
 
     def report_progress(self, attempt: Attempt, progress_json: str) -> None:
         self.progress.append(json.loads(progress_json))
+
+    def report_blocked(self, attempt: Attempt, reason: str, message: str) -> None:
+        self.blocked = (reason, message) if reason else None
 
     def append_log(self, attempt: Attempt, level: str, line: str) -> None:
         self.lines.append(line)

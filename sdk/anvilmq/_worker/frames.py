@@ -56,13 +56,15 @@ class _Report(msgspec.Struct, eq=False):
     token: str
     next_at: float = 0.0
     progress_json: str | None = None
+    blocked: types.Blocked | None = None
     lines: deque[types.JobLogLine] = msgspec.field(default_factory=deque)
     lines_bytes: int = 0
 
     @property
     def size(self) -> int:
         """An upper bound on the encoded size in bytes."""
-        return self.lines_bytes + len(self.progress_json or "") * 4 + _ENTRY_BYTES
+        blocked_bytes = 0 if self.blocked is None else self.blocked.ByteSize()
+        return blocked_bytes + self.lines_bytes + len(self.progress_json or "") * 4 + _ENTRY_BYTES
 
 
 class FrameBuffer:
@@ -92,6 +94,9 @@ class FrameBuffer:
 
     def report_progress(self, job_id: str, token: str, progress_json: str) -> None:
         self._report(job_id, token).progress_json = progress_json
+
+    def report_blocked(self, job_id: str, token: str, blocked: types.Blocked) -> None:
+        self._report(job_id, token).blocked = blocked
 
     def append_log(self, job_id: str, token: str, line: types.JobLogLine) -> None:
         report = self._report(job_id, token)
@@ -245,10 +250,12 @@ class FrameBuffer:
 
 def _put_report(frame: wire.WorkRequest, report: _Report) -> None:
     """Move a job's buffered progress and log lines into the outgoing message."""
-    if report.progress_json is not None:
-        frame.progress.add(job_id=report.job_id, lease_token=report.token, progress_json=report.progress_json)
+    if report.progress_json is not None or report.blocked is not None:
+        frame.progress.add(
+            job_id=report.job_id, lease_token=report.token, progress_json=report.progress_json, blocked=report.blocked
+        )
     lines = list(report.lines)
     for first in range(0, len(lines), MAX_LINES):
         frame.logs.add(job_id=report.job_id, lease_token=report.token, lines=lines[first : first + MAX_LINES])
-    report.progress_json, report.lines_bytes = None, 0
+    report.progress_json, report.blocked, report.lines_bytes = None, None, 0
     report.lines.clear()

@@ -153,6 +153,9 @@ class Session:
     def report_progress(self, attempt: Attempt, progress_json: str) -> None:
         self._post(lambda: self._put_progress(attempt, progress_json))
 
+    def report_blocked(self, attempt: Attempt, reason: str, message: str) -> None:
+        self._post(lambda: self._put_blocked(attempt, types.Blocked(reason=reason, message=message)))
+
     def append_log(self, attempt: Attempt, level: str, line: str) -> None:
         entry = types.JobLogLine(at_ms=self._clock.now_ms(), level=level, line=line)
         self._post(lambda: self._put_log(attempt, entry))
@@ -465,6 +468,10 @@ class Session:
     def _put_progress(self, attempt: Attempt, progress_json: str) -> None:
         if self._is_running(attempt):
             self._buffer.report_progress(attempt.job_id, attempt.token, progress_json)
+
+    def _put_blocked(self, attempt: Attempt, blocked: types.Blocked) -> None:
+        if "blocked_jobs" in self.features and self._is_running(attempt):
+            self._outbox.report_blocked(attempt.job_id, attempt.token, blocked)
 
     def _put_log(self, attempt: Attempt, line: types.JobLogLine) -> None:
         if self._is_running(attempt):

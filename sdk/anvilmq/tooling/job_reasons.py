@@ -30,6 +30,9 @@ async def fetch_explanation(admin: Admin, job_id: str, now_ms: int) -> str:
 def explain_state(job: types.Job, now_ms: int) -> str:
     """Return the job's state followed by the reason for it."""
     state = proto_values.enum_label(types.JobState, job.state)
+    if job.blocked.reason:
+        since = time_text.short(now_ms - job.blocked.since_at_ms)
+        return f"active on worker {job.worker_id}, but blocked for {since}: {describe_blocked(job.blocked)}"
     if job.state == types.JOB_STATE_ACTIVE:
         return f"active on worker {job.worker_id}, lease expires {_when(job.lease_expires_at_ms, now_ms)}"
     if job.finished_at_ms:
@@ -38,6 +41,11 @@ def explain_state(job: types.Job, now_ms: int) -> str:
         text = f": {job.finish_message}" if job.finish_message else ""
         return f"{state} {time_text.short(now_ms - job.finished_at_ms)} ago{because}{text}"
     return f"{state}: {explain_wait(job, now_ms)}"
+
+
+def describe_blocked(blocked: types.Blocked) -> str:
+    """Return a worker's reason for being blocked, followed by its message."""
+    return ": ".join(filter(None, (blocked.reason, blocked.message)))
 
 
 def explain_wait(job: types.Job, now_ms: int) -> str:

@@ -3,6 +3,7 @@
 import json
 
 from anvilmq.tooling.pod_progress import POD_KEY
+from anvilmq_proto.v1.types_pb2 import Blocked
 from anvilmq_proto.v1.worker_service_pb2 import ReportProgressRequest
 from tests.support.dashboard_site import text_of
 from tests.unit.dashboard.test_durable_jobs import settle
@@ -19,3 +20,12 @@ async def test_finished_job_names_its_pod_instead_of_showing_the_runners_progres
     text = text_of(await site.http.get(f"/jobs/{job_id}"))
     assert "Pod dump-1-x7k2p" in text
     assert "logPositions" not in text
+
+
+async def test_blocked_job_shows_the_cause_as_text(site):
+    job_id = await site.add("batch")
+    (job,) = await site.claim("batch")
+    blocked = Blocked(reason="PodNotStarting", message='secret "<b>" not found')
+    await site.admin.report_progress(ReportProgressRequest(job_id=job_id, lease_token=job.lease_token, blocked=blocked))
+    response = await site.http.get(f"/jobs/{job_id}")
+    assert 'PodNotStarting secret "<b>" not found' in text_of(response)

@@ -182,6 +182,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """Save progress and up to 1,000 log lines for a running attempt. Returns Done, or rejects with LEASE_LOST.
 
     If `progress_json` is None, the stored progress is unchanged. If the lease has no token, the job can be in any state.
+    `blocked` is a reason and a message. An empty reason clears the earlier one.
     """
 
     lease: LeaseRef
@@ -189,6 +190,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=5):
     lines: list[LogLine] = []
     keep_lines: int | None = None
     count_lines: bool = False
+    blocked: tuple[str, str] | None = None
 
 
 class Reported(msgspec.Struct, frozen=True, array_like=True, tag=1_100):

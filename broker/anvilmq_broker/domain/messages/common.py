@@ -43,6 +43,17 @@ class Node(Value, frozen=True):
     failed_children: int = 0
 
 
+class Blocked(Value, frozen=True):
+    """A running job that its worker reports as making no progress (rule 1.23)."""
+
+    job: JobRef
+    queue: str
+    scheduler: str
+    reason: str
+    message: str
+    since_ms: int
+
+
 class Done(msgspec.Struct, frozen=True, array_like=True, tag=100):
     """The result of a successful command that returns no data."""
 

@@ -11,7 +11,7 @@ from anvilmq_broker.domain.messages.attempts import (
     Retention,
 )
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint
-from anvilmq_broker.domain.messages.common import JobRef, Node, Value
+from anvilmq_broker.domain.messages.common import Blocked, JobRef, Node, Value
 from anvilmq_broker.domain.state import AttemptOutcomeOrZero, FinishReasonOrZero, State, StateOrZero, WaitReason
 
 
@@ -212,6 +212,7 @@ class JobRecord(Value, frozen=True):
     past_starts: int = 0
     checkpoints: list[Checkpoint] | None = None
     jobless: bool = False
+    blocked: Blocked | None = None
 
 
 class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):

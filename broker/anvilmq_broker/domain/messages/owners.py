@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from anvilmq_broker.domain.messages.common import JobRef, Value
+from anvilmq_broker.domain.messages.common import Blocked, JobRef, Value
 from anvilmq_broker.domain.state import DefinitionType, StateOrZero
 
 
@@ -50,6 +50,8 @@ class RunHealth(Value, frozen=True):
     consecutive_failures: int = 0
     waiting_queues: tuple[str, ...] = ()
     unserved_queue: str = ""
+    overdue_at_ms: int = 0
+    blocked: Blocked | None = None
 
 
 class DefinitionRecord(Value, frozen=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from anvilmq_broker.domain.messages.adding import PolicyPatch
-from anvilmq_broker.domain.messages.common import Value
+from anvilmq_broker.domain.messages.common import Blocked, Value
 from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.queues.sliding_window import Window
@@ -99,6 +99,7 @@ class QueueRecord(Value, frozen=True):
     retrying_is_capped: bool = False
     recent: QueueMetricPoint | None = None
     prioritized: int = 0
+    blocked: Blocked | None = None
 
 
 class UpdateQueue(msgspec.Struct, frozen=True, array_like=True, tag=800):

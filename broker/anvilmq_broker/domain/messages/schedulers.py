@@ -47,6 +47,8 @@ class SchedulerSpec(Value, frozen=True):
     suspended: bool | None = None
     description: str = ""
     flow: FlowTarget | None = None
+    overdue_after_ms: int = 0
+    latest_waits: bool = False
 
     @property
     def queue(self) -> str:

@@ -28,6 +28,7 @@ LARGE_RESULT_MS: Final = _MINUTE
 """How long a larger result outlives such a job."""
 ATTEMPTS_KEPT: Final = 10
 """Number of recent attempts kept per job."""
+FIRST_LOG_LINES_KEPT: Final = 100
 LOG_LINES_KEPT: Final = 1_000
 """Number of recent log lines kept per job."""
 

@@ -6,7 +6,8 @@ from functools import cache
 from typing import Any, Final
 
 from anvilmq_broker.domain import ids
-from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.common import Blocked, JobRef
+from anvilmq_proto.v1 import types_pb2
 
 JSON: Final = "application/json"
 
@@ -29,3 +30,12 @@ def proto_enum(number: Any) -> Any:
 def format_job_id(ref: JobRef | None) -> str:
     """Return the public ID of a job, or an empty string for None."""
     return "" if ref is None else ids.encode(ref.created_ms, ref.number)
+
+
+def blocked_message(blocked: Blocked | None) -> types_pb2.Blocked | None:
+    """Convert a worker's explanation of why its job is making no progress."""
+    if blocked is None:
+        return None
+    return types_pb2.Blocked(
+        reason=blocked.reason, message=blocked.message, job_id=format_job_id(blocked.job), since_at_ms=blocked.since_ms
+    )

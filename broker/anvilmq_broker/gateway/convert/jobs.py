@@ -14,7 +14,7 @@ from anvilmq_broker.domain.messages.jobs import AttemptRecord, ErrorGroup, JobFi
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.checkpoints import append_checkpoints
-from anvilmq_broker.gateway.convert.common import JSON, enum_or_default, format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.common import JSON, blocked_message, enum_or_default, format_job_id, proto_enum
 from anvilmq_broker.gateway.convert.job_specs import idempotency_mode_of
 from anvilmq_broker.gateway.convert.policies import policy_message
 from anvilmq_broker.gateway.errors import invalid
@@ -121,6 +121,7 @@ def job_message(record: JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
         last_error=record.last_error,
         data_preview=record.data_preview,
         custom_id=record.custom_id,
+        blocked=blocked_message(record.blocked),
     )
     if record.node is not None:
         _set_flow_fields(message, record.node)

@@ -8,7 +8,7 @@ from typing import Final
 from anvilmq_broker.domain.messages.owners import DefinitionRecord, Owner, RunHealth
 from anvilmq_broker.domain.state import DefinitionType
 from anvilmq_broker.gateway import limits, validate
-from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.common import blocked_message, format_job_id, proto_enum
 from anvilmq_broker.gateway.errors import (
     invalid,
     required,
@@ -70,6 +70,8 @@ def health_message(health: RunHealth) -> types_pb2.RunHealth:
         last_success_at_ms=health.last_success_at_ms,
         consecutive_failures=health.consecutive_failures,
         unserved_queue=health.unserved_queue,
+        blocked=blocked_message(health.blocked),
+        overdue_at_ms=health.overdue_at_ms,
     )
 
 

@@ -10,7 +10,7 @@ from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.queues import QueueRecord, QueueSettings
 from anvilmq_broker.domain.queues import groups
 from anvilmq_broker.gateway import limits, validate
-from anvilmq_broker.gateway.convert.common import enum_or_default, proto_enum
+from anvilmq_broker.gateway.convert.common import blocked_message, enum_or_default, proto_enum
 from anvilmq_broker.gateway.convert.flows import counts_message
 from anvilmq_broker.gateway.convert.owners import owner_message
 from anvilmq_broker.gateway.convert.policies import parse_policy, policy_message
@@ -84,6 +84,7 @@ def queue_message(record: QueueRecord) -> pb.Queue:
         halted_group_count=record.halted_groups,
         rate_limited_until_at_ms=record.rate_limited_until_ms,
         revision=controls.revision,
+        blocked=blocked_message(record.blocked),
         owner=owner_message(controls.owner) if controls.owner else None,
     )
     if settings.dead_letter_expired:

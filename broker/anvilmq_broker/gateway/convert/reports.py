@@ -11,9 +11,18 @@ from anvilmq_proto.v1 import types_pb2, worker_service_pb2
 
 
 def parse_progress(message: worker_service_pb2.ReportProgressRequest, target: LeaseRef | None = None) -> Report:
-    """Parse a progress update."""
-    text = validate.json_text(message.progress_json, "progress_json", limits.MAX_PROGRESS_BYTES)
-    return Report(target or parse_lease(message), text)
+    """Parse a progress update, a reason for being blocked, or both."""
+    text = blocked = None
+    if message.HasField("blocked"):
+        blocked = (
+            validate.plain_text(message.blocked.reason, "blocked.reason", limits.MAX_BLOCKED_REASON_BYTES),
+            validate.truncate(
+                validate.without_nul(message.blocked.message, "blocked.message"), limits.MAX_BLOCKED_MESSAGE_BYTES
+            ),
+        )
+    if message.progress_json or blocked is None:
+        text = validate.json_text(message.progress_json, "progress_json", limits.MAX_PROGRESS_BYTES)
+    return Report(target or parse_lease(message), text, blocked=blocked)
 
 
 def parse_log_lines(message: worker_service_pb2.AppendJobLogsRequest, target: LeaseRef | None = None) -> Report:

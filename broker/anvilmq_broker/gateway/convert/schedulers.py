@@ -47,8 +47,14 @@ def parse_scheduler_spec(message: pb.SchedulerSpec, field: str, bounds: limits.L
     """Parse a scheduler spec and fill in its defaults. `field` is the path of the spec in the request."""
     timing = parse_schedule(message, f"{field}.schedule")
     runs = message.max_catch_up_runs if message.HasField("max_catch_up_runs") else DEFAULT_CATCH_UP_RUNS
+    if message.latest_waits and (message.HasField("flow") or message.catch_up == pb.CATCH_UP_POLICY_ALL):
+        raise invalid(
+            f"{field}.latest_waits", "cannot be combined with a flow or with catching up on all runs; omit it"
+        )
     return msgspec.structs.replace(
         timing,
+        overdue_after_ms=validate.duration(message.overdue_after_ms, f"{field}.overdue_after_ms"),
+        latest_waits=message.latest_waits,
         job=_parse_job_target(message, field, bounds) if message.WhichOneof("target") != "flow" else None,
         flow=_parse_flow_target(message.flow, f"{field}.flow") if message.WhichOneof("target") == "flow" else None,
         concurrency_policy=Concurrency(
@@ -202,6 +208,8 @@ def _spec_message(spec: SchedulerSpec) -> pb.SchedulerSpec:
         starting_deadline_ms=spec.starting_deadline_ms,
         suspended=bool(spec.suspended),
         description=spec.description,
+        overdue_after_ms=spec.overdue_after_ms,
+        latest_waits=spec.latest_waits,
     )
 
 

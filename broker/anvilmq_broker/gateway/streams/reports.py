@@ -106,4 +106,5 @@ def _merge(buffered: Report | None, report: Report) -> Report:
         return report
     progress = report.progress_json if report.progress_json is not None else buffered.progress_json
     keep = report.keep_lines if report.keep_lines is not None else None if report.lines else buffered.keep_lines
-    return Report(report.lease, progress, [*buffered.lines, *report.lines][-LOG_LINES_KEPT:], keep)
+    lines = [*buffered.lines, *report.lines][-LOG_LINES_KEPT:]
+    return Report(report.lease, progress, lines, keep, blocked=report.blocked or buffered.blocked)

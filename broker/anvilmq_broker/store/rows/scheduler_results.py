@@ -43,6 +43,6 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
         if queue is not None:
             waiting[name].add(queue)
     return {
-        name: RunHealth(result, message, success_ms, failures, tuple(sorted(waiting[name])))
-        for name, result, message, success_ms, failures in db.run_rows("get_scheduler_results", rows)
+        name: RunHealth(result, message, success_ms, failures, tuple(sorted(waiting[name])), overdue_at_ms=overdue_ms)
+        for name, result, message, success_ms, failures, overdue_ms in db.run_rows("get_scheduler_results", rows)
     }

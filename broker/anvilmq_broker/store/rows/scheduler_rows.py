@@ -10,7 +10,7 @@ import msgspec
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
-from anvilmq_broker.domain.schedules import scheduler
+from anvilmq_broker.domain.schedules import overdue, scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.store.db.protocol import Database, Row, Scalar
 
@@ -126,4 +126,5 @@ def _state_row(number: int, definition: Scheduler) -> tuple[Scalar, ...]:
         definition.spec.job.queue if definition.spec.job else None,
         definition.spec.flow.template if definition.spec.flow else None,
         int(definition.last_is_flow),
+        overdue.allowance_ms(definition.spec),
     )

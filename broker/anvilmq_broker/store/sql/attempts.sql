@@ -48,6 +48,33 @@ FROM rows CROSS JOIN attempts AS a ON a.job_id = :job_id WHERE a.token = :token;
 INSERT INTO job_progress (job_id, progress) VALUES (:job_id, :progress)
 ON CONFLICT (job_id) DO UPDATE SET progress = excluded.progress;
 
+-- name: set_blocked
+-- Mark an attempt as blocked. The time is kept if only its reason or message changes.
+-- params: job_id int, token text, reason text, message text, now_ms int
+INSERT INTO job_progress (job_id, progress, blocked_token, blocked_reason, blocked_message, blocked_since)
+VALUES (:job_id, '', :token, :reason, :message, :now_ms)
+ON CONFLICT (job_id) DO UPDATE SET
+    blocked_token = excluded.blocked_token, blocked_reason = excluded.blocked_reason,
+    blocked_message = excluded.blocked_message,
+    blocked_since = CASE
+        WHEN job_progress.blocked_token = excluded.blocked_token THEN job_progress.blocked_since
+        ELSE excluded.blocked_since
+    END;
+
+-- name: clear_blocked
+-- Mark an attempt as no longer blocked.
+-- params: job_id int
+UPDATE job_progress SET blocked_token = NULL, blocked_reason = NULL, blocked_message = NULL, blocked_since = NULL
+WHERE job_id = :job_id;
+
+-- name: blocked_jobs
+-- List the oldest blocked jobs in a range of job numbers.
+-- params: low int, high int, page small
+SELECT j.id, j.created_ms, j.queue_id, j.scheduler, p.blocked_reason, p.blocked_message, p.blocked_since
+FROM job_progress AS p CROSS JOIN jobs AS j ON j.id = p.job_id
+WHERE p.job_id >= :low AND p.job_id <= :high AND p.blocked_token IS NOT NULL AND p.blocked_token = j.token
+ORDER BY p.job_id LIMIT :page;
+
 -- name: last_log_lines
 -- Get the number of each job's last log line, or 0 if it has none.
 -- each: id int
@@ -55,9 +82,9 @@ SELECT j.id, coalesce((SELECT max(l.line) FROM job_logs AS l WHERE l.job_id = j.
 FROM rows CROSS JOIN jobs AS j ON j.id = :id;
 
 -- name: count_log_lines
--- Count a job's stored log lines. They are numbered consecutively.
--- params: job_id int, last int
-SELECT :last + 1 - coalesce(min(line), :last + 1) FROM job_logs WHERE job_id = :job_id;
+-- Count a job's stored log lines.
+-- params: job_id int
+SELECT count(*) FROM job_logs WHERE job_id = :job_id;
 
 -- name: insert_log_lines
 -- Append lines to a job's log.
@@ -68,6 +95,11 @@ SELECT :job_id, :line, :at_ms, :level, :attempt, :text
 FROM rows WHERE true;
 
 -- name: trim_log
--- Delete a job's oldest log lines.
--- params: job_id int, up_to int
-DELETE FROM job_logs WHERE job_id = :job_id AND line <= :up_to;
+-- Delete a range of a job's log lines.
+-- params: job_id int, after int, up_to int
+DELETE FROM job_logs WHERE job_id = :job_id AND line > :after AND line <= :up_to;
+
+-- name: replace_log_line
+-- Replace a log line with a warning.
+-- params: job_id int, line int, text text
+UPDATE job_logs SET level = 'warning', text = :text WHERE job_id = :job_id AND line = :line;

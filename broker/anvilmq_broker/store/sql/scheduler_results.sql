@@ -4,19 +4,22 @@
 UPDATE schedulers SET
     last_result = :result, last_message = :message,
     last_success_ms = CASE WHEN :success_ms > 0 THEN :success_ms ELSE last_success_ms END,
+    expected_tick = CASE WHEN :success_ms > 0 THEN next_tick ELSE expected_tick END,
     consecutive_failures = CASE WHEN :success_ms > 0 THEN 0 ELSE consecutive_failures END + :failures
 FROM rows WHERE schedulers.id = :id;
 
 -- name: get_scheduler_results
 -- Get the results of these schedulers' runs.
 -- rows: name text
-SELECT s.name, s.last_result, s.last_message, s.last_success_ms, s.consecutive_failures
+SELECT s.name, s.last_result, s.last_message, s.last_success_ms, s.consecutive_failures,
+    coalesce(s.expected_tick + s.overdue_after_ms, 0)
 FROM rows CROSS JOIN schedulers AS s ON s.name = :name;
 
 -- name: oldest_scheduler_results
 -- Get the results of the schedulers that were created first.
 -- params: page small
-SELECT name, last_success_ms, consecutive_failures FROM schedulers WHERE id > 0 ORDER BY id LIMIT :page;
+SELECT name, last_success_ms, consecutive_failures, coalesce(expected_tick + overdue_after_ms, 0)
+FROM schedulers WHERE id > 0 ORDER BY id LIMIT :page;
 
 -- name: last_run_waiting_queues
 -- Find the queues in which each scheduler's last run has a due job. A flow's nodes have consecutive IDs.

@@ -90,6 +90,9 @@ class _Parent(logging.Handler):
     def report_progress(self, attempt: Attempt, progress_json: str) -> None:
         self.send(messages.Progress(attempt.token, progress_json))
 
+    def report_blocked(self, attempt: Attempt, reason: str, message: str) -> None:
+        self.send(messages.Blocked(attempt.token, reason, message))
+
     def append_log(self, attempt: Attempt, level: str, line: str) -> None:
         self.send(messages.JobLog(attempt.token, level, line))
 

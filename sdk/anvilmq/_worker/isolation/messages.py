@@ -52,6 +52,12 @@ class Progress(NamedTuple):
     progress_json: str
 
 
+class Blocked(NamedTuple):
+    token: str
+    reason: str
+    message: str
+
+
 class JobLog(NamedTuple):
     token: str
     level: str

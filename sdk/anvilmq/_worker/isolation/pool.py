@@ -105,6 +105,8 @@ class ProcessPool:
             match child.receive():
                 case messages.Progress(attempt.token, progress_json):
                     attempt.reports.report_progress(attempt, progress_json)
+                case messages.Blocked(attempt.token, reason, message):
+                    attempt.reports.report_blocked(attempt, reason, message)
                 case messages.JobLog(attempt.token, level, line):
                     attempt.reports.append_log(attempt, level, line)
                 case messages.Finished(encoded, is_final, used_bytes):

@@ -126,7 +126,7 @@ async def logs(
     *,
     follow: Annotated[bool, option("-f --follow", "Keep printing new lines until the job finishes.")] = False,
 ) -> None:
-    """Print a job's log. The broker keeps the last 1000 lines."""
+    """Print a job's log. The broker keeps 1,000 lines: the first 100 and the most recent."""
     from anvilmq.cli.operations.results import print_log
 
     async with cli.admin() as admin:

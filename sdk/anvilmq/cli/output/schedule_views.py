@@ -5,7 +5,7 @@ from __future__ import annotations
 from anvilmq.cli.output import job_views
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
-from anvilmq.tooling import proto_values, time_text
+from anvilmq.tooling import job_reasons, proto_values, time_text
 from anvilmq.tooling.health import scheduler_conditions
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
@@ -85,12 +85,15 @@ def details(scheduler: pb.Scheduler, now_ms: int) -> list[tuple[str, str]]:
         ("Last success", time_text.relative(health.last_success_at_ms, now_ms)),
         ("Failures", f"{health.consecutive_failures} in a row" if health.consecutive_failures else ""),
         ("Waiting", f"no worker serves queue {health.unserved_queue}" if health.unserved_queue else ""),
+        ("Blocked", job_reasons.describe_blocked(health.blocked)),
+        ("Overdue from", time_text.relative(health.overdue_at_ms, now_ms)),
         ("Runs", f"{scheduler.run_count} of {schedule.limit}" if schedule.limit else str(scheduler.run_count)),
         ("Skipped", str(scheduler.skipped_count or "")),
         ("Missed", str(scheduler.missed_count or "")),
         ("Concurrency", proto_values.enum_label(pb.ConcurrencyPolicy, spec.concurrency_policy)),
         ("Catch up", _catch_up(spec)),
         ("Deadline", time_text.exact(spec.starting_deadline_ms) if spec.starting_deadline_ms else ""),
+        ("Waiting runs", "only the latest" if spec.latest_waits else ""),
         ("Queue", spec.job.queue),
         ("Job", spec.job.name),
         ("Template", spec.flow.template),

@@ -38,14 +38,32 @@ def _report_one(
         if len(command.progress_json) <= events.MAX_PROGRESS_CHARS:
             event.progress_json = command.progress_json
         tx.log.add_single(event)
+    if command.blocked is not None:
+        reason, message = command.blocked
+        if reason:
+            tx.db.run("set_blocked", job.number, job.token, reason, message, tx.now_ms)
+        else:
+            tx.db.run("clear_blocked", job.number)
     if not command.lines and command.keep_lines is None:
         return Done()
     if command.lines:
         _append_lines(tx, job, command.lines, last_lines[job.number])
     last = last_lines[job.number] = last_lines[job.number] + len(command.lines)
-    if (over := last - (retention.LOG_LINES_KEPT if command.keep_lines is None else command.keep_lines)) > 0:
-        tx.db.run("trim_log", job.number, over)
-    return Reported(tx.db.scalar("count_log_lines", job.number, last)) if command.count_lines else Done()
+    _trim_log(tx, job, last, command.keep_lines)
+    return Reported(tx.db.scalar("count_log_lines", job.number)) if command.count_lines else Done()
+
+
+def _trim_log(tx: Transaction, job: Job, last: int, keep_lines: int | None) -> None:
+    """Keep the requested number of lines, or else both ends of the log. A failure's cause is often at its start."""
+    if keep_lines is not None:
+        if last > keep_lines:
+            tx.db.run("trim_log", job.number, 0, last - keep_lines)
+        return
+    if last > retention.LOG_LINES_KEPT:
+        marker = retention.FIRST_LOG_LINES_KEPT + 1
+        up_to = marker + last - retention.LOG_LINES_KEPT
+        tx.db.run("trim_log", job.number, marker, up_to)
+        tx.db.run("replace_log_line", job.number, marker, f"[at least {up_to - marker + 1:,} lines were omitted]")
 
 
 def _append_lines(tx: Transaction, job: Job, lines: list[LogLine], last: int) -> None:

@@ -34,6 +34,9 @@ from anvilmq_broker.store.transaction import Transaction
 Tick = tuple[int, int]
 """A scheduler's ID and the scheduled time."""
 
+_OpenRun = tuple[JobRef, bool]
+"""An unfinished job, and whether it has started."""
+
 MAX_WORK: Final = 2_000
 """Number of jobs after which a command stops firing. The remaining ticks stay due and fire in later batches."""
 _BYTES_PER_JOB: Final = 2_048
@@ -44,6 +47,8 @@ _RENDER_RETRY_MS: Final = 10_000
 """When to retry a tick that awaits its template. The engine normally repeats it sooner, once rendering finishes."""
 _BLOCKED_RETRY_MS: Final = 500
 """When to retry a tick that conflicts with a bulk add."""
+_DEFERRED_RETRY_MS: Final = 2_000
+"""When to check again whether the run that a tick waits for has finished (rule 6.13)."""
 
 
 def fire_due(tx: Transaction, group: list[FireDue]) -> list[Applied]:
@@ -92,18 +97,21 @@ class _Progress:
 
     Attributes:
         ticks: The due ticks that have been neither fired nor skipped.
-        is_stranded: Whether the open runs are replaced even though the policy is Forbid (rule 6.6).
+        is_stranded: Whether the open runs are replaced even though the policy is Forbid (rules 6.6 and 6.13).
         is_cheap: Whether only one small job is due, which is exempt from MAX_WORK.
+        is_deferred: Whether the next tick waits for an open run to finish.
         waits_for: NOT_RENDERED or BLOCKED if the next tick must be retried later.
     """
 
-    def __init__(self, stored: Stored, plan: Plan, fired: set[Tick], open_runs: list[JobRef]) -> None:
+    def __init__(self, stored: Stored, plan: Plan, fired: set[Tick], open_runs: list[_OpenRun]) -> None:
         self.stored = stored
         self.after = plan.after
         self.ticks = deque(tick for tick in plan.ticks if (stored.number, tick) not in fired)
         self.policy = stored.definition.spec.concurrency_policy
-        self.open_runs = open_runs
-        self.is_stranded = False
+        self.latest_waits = stored.definition.spec.latest_waits
+        self.open_runs = [run for run, _ in open_runs]
+        self.is_stranded = self.latest_waits and not any(has_started for _, has_started in open_runs)
+        self.is_deferred = False
         self.waits_for: Rejection | None = None
         job = stored.definition.spec.job
         self.is_cheap = job is not None and len(plan.ticks) == 1 and len(job.data) <= _BYTES_PER_JOB
@@ -157,13 +165,17 @@ class _Firing:
         for progress in self._schedulers:
             definition = progress.stored.definition
             for tick in progress.ticks:
-                if progress.is_forbidden:
+                is_latest = progress.latest_waits and tick == progress.ticks[-1]
+                if progress.is_forbidden and is_latest:
+                    progress.is_deferred = True
+                    break
+                if progress.is_forbidden or (progress.latest_waits and not is_latest):
                     yield progress, None
                     continue
                 is_over_budget = self._work >= MAX_WORK and not progress.is_cheap
                 if progress.waits_for or is_over_budget or not self._starter.passes_left:
                     break
-                nodes = self._rejection or self._starter.render(definition, tick, number)
+                nodes = self._rejection or self._starter.render(self._with_expiry(definition, tick), tick, number)
                 if nodes is protocol.NOT_RENDERED or nodes is protocol.BLOCKED:
                     progress.waits_for, self._work = nodes, MAX_WORK
                 elif isinstance(nodes, Rejection):
@@ -175,6 +187,16 @@ class _Firing:
                     number += len(nodes)
                     if progress.policy != Concurrency.ALLOW:
                         break
+
+    def _with_expiry(self, definition: Scheduler, tick: int) -> Scheduler:
+        """Make the run expire at its starting deadline, if the scheduler lets only the latest tick wait."""
+        spec = definition.spec
+        if not (spec.latest_waits and spec.starting_deadline_ms and spec.job):
+            return definition
+        due_ms = _due_ms(replace(definition, next_tick_ms=tick)) + spec.job.delay_ms
+        left_ms = max(1, due_ms + spec.starting_deadline_ms - self._tx.now_ms)
+        job = replace(spec.job, expires_after_ms=min(left_ms, spec.job.expires_after_ms or left_ms))
+        return replace(definition, spec=replace(spec, job=job))
 
     def _record_run(self, progress: _Progress, nodes: list[NewNode], run: JobRef) -> None:
         tick, before, root = progress.ticks.popleft(), progress.stored.definition, nodes[0].job
@@ -205,7 +227,7 @@ class _Firing:
                 changed.append(Stored(progress.stored.number, after))
             skipped += after.skipped_count - before.skipped_count
             missed += after.missed_count - before.missed_count
-            effects.append(self._timer(after, progress.waits_for))
+            effects.append(self._timer(after, progress))
         if self._tick_rows:
             self._tx.db.run_rows("insert_ticks", self._tick_rows, self._tx.now_ms)
         scheduler_rows.save_states(self._tx.db, changed)
@@ -214,8 +236,10 @@ class _Firing:
             effects.append(protocol.Ticked(self._late_ms, skipped, missed))
         return effects
 
-    def _timer(self, definition: Scheduler, waits_for: Rejection | None) -> protocol.Ticks:
-        timer = protocol.ticks_of(definition)
+    def _timer(self, definition: Scheduler, progress: _Progress) -> protocol.Ticks:
+        timer, waits_for = protocol.ticks_of(definition), progress.waits_for
+        if progress.is_deferred:
+            return replace(timer, due_ms=self._tx.now_ms + _DEFERRED_RETRY_MS)
         if waits_for is protocol.NOT_RENDERED:
             return replace(timer, due_ms=self._tx.now_ms + _RENDER_RETRY_MS, awaits_render=True)
         return replace(timer, due_ms=self._tx.now_ms + _BLOCKED_RETRY_MS) if waits_for else timer
@@ -256,14 +280,16 @@ def _fired_before(tx: Transaction, wanted: list[Tick]) -> set[Tick]:
     return set(tx.db.run_rows("fired_ticks", wanted)) if wanted else set()
 
 
-def _find_open_runs(tx: Transaction, due: list[Stored]) -> dict[int, list[JobRef]]:
+def _find_open_runs(tx: Transaction, due: list[Stored]) -> dict[int, list[_OpenRun]]:
     """Find the unfinished jobs that each scheduler's concurrency policy applies to."""
-    policies = {stored.number: stored.definition.spec.concurrency_policy for stored in due}
-    numbers = [number for number, policy in policies.items() if policy != Concurrency.ALLOW]
-    runs: dict[int, list[JobRef]] = {}
+    specs = {stored.number: stored.definition.spec for stored in due}
+    numbers = [
+        number for number, spec in specs.items() if spec.concurrency_policy != Concurrency.ALLOW or spec.latest_waits
+    ]
+    runs: dict[int, list[_OpenRun]] = {}
     for number, run, created_ms, starts in sorted(tx.db.run_rows("open_runs", _as_rows(numbers))) if numbers else ():
-        if not starts or policies[number] != Concurrency.COALESCE:
-            runs.setdefault(number, []).append(JobRef(run, created_ms))
+        if not starts or specs[number].concurrency_policy in (Concurrency.FORBID, Concurrency.REPLACE):
+            runs.setdefault(number, []).append((JobRef(run, created_ms), bool(starts)))
     return runs
 
 
