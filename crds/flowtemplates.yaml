@@ -404,8 +404,15 @@ spec:
                         Job to create for this step, or for each of its items. It accepts the same placeholders as the
                         job of a node. Its data can also use $(steps.NAME.result), $(steps.NAME.result.FIELD) and, with
                         forEach, $(item) and $(item.FIELD). Referring to a step makes this one depend on it.
-                      required: [queue, name]
                       x-kubernetes-validations:
+                      - rule: '[has(self.queue), has(self.pod), has(self.http)].exists_one(x, x) && has(self.queue) == has(self.name)'
+                        message: set exactly one of pod, http, and queue with name
+                      - rule: >-
+                          has(self.pod) || !(has(self.permanentExitCodes) || has(self.startTimeoutSeconds) || has(self.podHistory) ||
+                          has(self.activeDeadlineSeconds) || has(self.maxDisruptions) || has(self.lostPodTimeoutSeconds))
+                        message: >-
+                          permanentExitCodes, startTimeoutSeconds, activeDeadlineSeconds, maxDisruptions, lostPodTimeoutSeconds and
+                          podHistory need a pod
                       - rule: '!(has(self.data) && has(self.dataJSON))'
                         message: data and dataJSON are mutually exclusive; leave one out
                       properties:
@@ -553,6 +560,132 @@ spec:
                             delete it immediately. Defaults to the queue's retention settings.
                           minimum: 0
                           maximum: 315360000
+                        pod:
+                          type: object
+                          description: >-
+                            Pod template, as in a CronJob. Each attempt runs as one Kubernetes Job, which also gets the
+                            template's labels. restartPolicy is always Never. In env values, $(data.FIELD) is replaced by
+                            a field of the payload.
+                          required: [spec]
+                          properties:
+                            metadata:
+                              type: object
+                              description: Labels and annotations of each pod.
+                              maxProperties: 16
+                              x-kubernetes-preserve-unknown-fields: true
+                            spec:
+                              type: object
+                              description: A pod spec. The operator validates it and reports errors in the status.
+                              maxProperties: 64
+                              x-kubernetes-preserve-unknown-fields: true
+                        http:
+                          type: object
+                          description: Sends each job's payload in an HTTP request.
+                          required: [url]
+                          properties:
+                            url:
+                              type: string
+                              description: URL of the request. Redirects are not followed.
+                              maxLength: 2048
+                              pattern: ^https?://[^\s/?#]+([/?][^\s]*)?$
+                            headers:
+                              type: object
+                              description: Additional request headers.
+                              maxProperties: 32
+                              additionalProperties:
+                                type: string
+                                description: Value of the header.
+                                maxLength: 4096
+                            method:
+                              type: string
+                              description: Method of the request. Defaults to POST. A GET request has no body.
+                              enum: [POST, PUT, PATCH, DELETE, GET]
+                            retryStatuses:
+                              type: array
+                              description: Statuses to retry in addition to 408, 425 and 5xx, such as 401 or 404.
+                              maxItems: 200
+                              x-kubernetes-list-type: set
+                              items:
+                                type: integer
+                                format: int32
+                                description: An HTTP status.
+                                minimum: 300
+                                maximum: 499
+                            headersFrom:
+                              type: object
+                              description: Source of secret request headers, such as Authorization.
+                              required: [secretName]
+                              properties:
+                                secretName:
+                                  type: string
+                                  description: Secret in the same namespace. Each of its keys becomes a header.
+                                  minLength: 1
+                                  maxLength: 253
+                        permanentExitCodes:
+                          type: array
+                          description: Exit codes that fail the job even if it has attempts left.
+                          maxItems: 255
+                          x-kubernetes-list-type: set
+                          items:
+                            type: integer
+                            format: int32
+                            description: An exit code.
+                            minimum: 1
+                            maximum: 255
+                        startTimeoutSeconds:
+                          type: integer
+                          format: int64
+                          description: >-
+                            Fails the attempt if its pod has not started after this long. Use 0 to wait indefinitely, for
+                            example with Kueue. Defaults to 3,600.
+                          minimum: 0
+                          maximum: 604800
+                        activeDeadlineSeconds:
+                          type: integer
+                          format: int64
+                          description: >-
+                            Maximum duration of all attempts of a pod's job together, from the start of the first. The
+                            job then fails permanently.
+                          minimum: 1
+                          maximum: 315360000
+                        maxDisruptions:
+                          type: integer
+                          format: int64
+                          description: >-
+                            Number of evicted, preempted or deleted pods that an attempt replaces before it fails.
+                            Defaults to 10. To run a pod at most once, use 0 with one attempt.
+                          minimum: 0
+                          maximum: 999
+                        lostPodTimeoutSeconds:
+                          type: integer
+                          format: int64
+                          description: >-
+                            How long to wait for a pod after its deletion deadline before its node is considered lost.
+                            Use 0 to wait until it has terminated. Defaults to 60.
+                          minimum: 0
+                          maximum: 604800
+                        podHistory:
+                          type: object
+                          description: Finished Kubernetes Jobs and their pods to keep.
+                          properties:
+                            succeeded:
+                              type: integer
+                              format: int64
+                              description: Number of succeeded Jobs to keep. Defaults to 3.
+                              minimum: 0
+                              maximum: 1000
+                            failed:
+                              type: integer
+                              format: int64
+                              description: Number of failed Jobs to keep. Defaults to 1.
+                              minimum: 0
+                              maximum: 1000
+                            ttlSeconds:
+                              type: integer
+                              format: int64
+                              description: Also deletes a Job this long after it finished.
+                              minimum: 0
+                              maximum: 315360000
           status:
             type: object
             description: Most recently observed state. Populated by the operator.

@@ -74,12 +74,16 @@ spec:
       type: string
       jsonPath: .status.description
       description: Human-readable description of the schedule.
+    - name: Problem
+      type: string
+      jsonPath: .status.problem
+      description: Why the runs are not healthy.
     schema:
       openAPIV3Schema:
         type: object
         description: >-
           JobScheduler creates a job or flow on a cron schedule or at a fixed interval. The schedule runs inside the
-          namespace's broker, so individual runs do not create Kubernetes objects.
+          namespace's broker. A job can be a pod, an HTTP request or a task for your own workers.
         required: [spec]
         x-kubernetes-validations:
         - rule: size(self.metadata.name) <= 63
@@ -93,6 +97,12 @@ spec:
               message: set either schedule or everySeconds, but not both
             - rule: has(self.jobTemplate) != has(self.flow)
               message: set either jobTemplate or flow, but not both
+            - rule: '!has(self.history) || (has(self.jobTemplate) && !has(self.jobTemplate.queue))'
+              message: history needs a jobTemplate with a pod or http; set the retention of the Queue instead
+            - rule: self.deletionPolicy != 'Retain' || !has(self.jobTemplate) || has(self.jobTemplate.queue)
+              message: a pod or http is removed with its resource, so deletionPolicy cannot be Retain
+            - rule: '!has(self.waitingRuns) || self.waitingRuns == ''All'' || (has(self.jobTemplate) && self.catchUpPolicy != ''All'')'
+              message: waitingRuns Latest cannot be combined with a flow or with catchUpPolicy All
             - rule: '!has(self.offsetSeconds) || (has(self.everySeconds) && self.offsetSeconds < self.everySeconds)'
               message: offsetSeconds requires everySeconds and must be less than it
             - rule: '!has(self.everySeconds) || self.timeZone == ''Etc/UTC'''
@@ -193,10 +203,42 @@ spec:
                 type: integer
                 format: int64
                 description: >-
-                  Skips a run that cannot be created within this many seconds of its scheduled time. If unset, there is
-                  no deadline.
+                  Skips a run that cannot be created within this many seconds of its scheduled time. With waitingRuns
+                  Latest, the run must also have started by then. If unset, there is no deadline.
                 minimum: 1
                 maximum: 315360000
+              waitingRuns:
+                type: string
+                description: >-
+                  With Latest, only the most recent run waits, as in a CronJob. It replaces an earlier run that has not
+                  started, and Forbid delays it instead of skipping it. Defaults to Latest for a pod or http, and
+                  otherwise to All.
+                enum: [All, Latest]
+              overdueAfterSeconds:
+                type: integer
+                format: int64
+                description: >-
+                  The scheduler is overdue if no run succeeds within this many seconds of a scheduled time.
+                  Defaults to the schedule's interval, limited to between an hour and a day, plus the job's
+                  timeout or deadline.
+                minimum: 1
+                maximum: 315360000
+              history:
+                type: object
+                description: Runs of a pod or http to keep in the broker, with their logs.
+                properties:
+                  completed:
+                    type: integer
+                    format: int64
+                    description: Number of completed runs to keep. Defaults to 20.
+                    minimum: 0
+                    maximum: 100000
+                  failed:
+                    type: integer
+                    format: int64
+                    description: Number of failed runs to keep, and of cancelled runs. Defaults to 20.
+                    minimum: 0
+                    maximum: 100000
               catchUpPolicy:
                 type: string
                 description: >-
@@ -213,9 +255,18 @@ spec:
                 maximum: 1000
               jobTemplate:
                 type: object
-                description: Job to create on each run. Set exactly one of jobTemplate and flow.
-                required: [queue, name]
+                description: >-
+                  Job to create on each run. Give it a pod or an http request for the operator to run, or a queue and
+                  a name for your own workers. Set exactly one of jobTemplate and flow.
                 x-kubernetes-validations:
+                - rule: '[has(self.queue), has(self.pod), has(self.http)].exists_one(x, x) && has(self.queue) == has(self.name)'
+                  message: set exactly one of pod, http, and queue with name
+                - rule: >-
+                    has(self.pod) || !(has(self.permanentExitCodes) || has(self.startTimeoutSeconds) || has(self.podHistory) ||
+                    has(self.activeDeadlineSeconds) || has(self.maxDisruptions) || has(self.lostPodTimeoutSeconds))
+                  message: >-
+                    permanentExitCodes, startTimeoutSeconds, activeDeadlineSeconds, maxDisruptions, lostPodTimeoutSeconds and
+                    podHistory need a pod
                 - rule: '!(has(self.data) && has(self.dataJSON))'
                   message: data and dataJSON are mutually exclusive; leave one out
                 properties:
@@ -360,6 +411,132 @@ spec:
                       immediately. Defaults to the queue's retention settings.
                     minimum: 0
                     maximum: 315360000
+                  pod:
+                    type: object
+                    description: >-
+                      Pod template, as in a CronJob. Each attempt runs as one Kubernetes Job, which also gets the
+                      template's labels. restartPolicy is always Never. In env values, $(data.FIELD) is replaced by
+                      a field of the payload.
+                    required: [spec]
+                    properties:
+                      metadata:
+                        type: object
+                        description: Labels and annotations of each pod.
+                        maxProperties: 16
+                        x-kubernetes-preserve-unknown-fields: true
+                      spec:
+                        type: object
+                        description: A pod spec. The operator validates it and reports errors in the status.
+                        maxProperties: 64
+                        x-kubernetes-preserve-unknown-fields: true
+                  http:
+                    type: object
+                    description: Sends each job's payload in an HTTP request.
+                    required: [url]
+                    properties:
+                      url:
+                        type: string
+                        description: URL of the request. Redirects are not followed.
+                        maxLength: 2048
+                        pattern: ^https?://[^\s/?#]+([/?][^\s]*)?$
+                      headers:
+                        type: object
+                        description: Additional request headers.
+                        maxProperties: 32
+                        additionalProperties:
+                          type: string
+                          description: Value of the header.
+                          maxLength: 4096
+                      method:
+                        type: string
+                        description: Method of the request. Defaults to POST. A GET request has no body.
+                        enum: [POST, PUT, PATCH, DELETE, GET]
+                      retryStatuses:
+                        type: array
+                        description: Statuses to retry in addition to 408, 425 and 5xx, such as 401 or 404.
+                        maxItems: 200
+                        x-kubernetes-list-type: set
+                        items:
+                          type: integer
+                          format: int32
+                          description: An HTTP status.
+                          minimum: 300
+                          maximum: 499
+                      headersFrom:
+                        type: object
+                        description: Source of secret request headers, such as Authorization.
+                        required: [secretName]
+                        properties:
+                          secretName:
+                            type: string
+                            description: Secret in the same namespace. Each of its keys becomes a header.
+                            minLength: 1
+                            maxLength: 253
+                  permanentExitCodes:
+                    type: array
+                    description: Exit codes that fail the job even if it has attempts left.
+                    maxItems: 255
+                    x-kubernetes-list-type: set
+                    items:
+                      type: integer
+                      format: int32
+                      description: An exit code.
+                      minimum: 1
+                      maximum: 255
+                  startTimeoutSeconds:
+                    type: integer
+                    format: int64
+                    description: >-
+                      Fails the attempt if its pod has not started after this long. Use 0 to wait indefinitely, for
+                      example with Kueue. Defaults to 3,600.
+                    minimum: 0
+                    maximum: 604800
+                  activeDeadlineSeconds:
+                    type: integer
+                    format: int64
+                    description: >-
+                      Maximum duration of all attempts of a pod's job together, from the start of the first. The
+                      job then fails permanently.
+                    minimum: 1
+                    maximum: 315360000
+                  maxDisruptions:
+                    type: integer
+                    format: int64
+                    description: >-
+                      Number of evicted, preempted or deleted pods that an attempt replaces before it fails.
+                      Defaults to 10. To run a pod at most once, use 0 with one attempt.
+                    minimum: 0
+                    maximum: 999
+                  lostPodTimeoutSeconds:
+                    type: integer
+                    format: int64
+                    description: >-
+                      How long to wait for a pod after its deletion deadline before its node is considered lost.
+                      Use 0 to wait until it has terminated. Defaults to 60.
+                    minimum: 0
+                    maximum: 604800
+                  podHistory:
+                    type: object
+                    description: Finished Kubernetes Jobs and their pods to keep.
+                    properties:
+                      succeeded:
+                        type: integer
+                        format: int64
+                        description: Number of succeeded Jobs to keep. Defaults to 3.
+                        minimum: 0
+                        maximum: 1000
+                      failed:
+                        type: integer
+                        format: int64
+                        description: Number of failed Jobs to keep. Defaults to 1.
+                        minimum: 0
+                        maximum: 1000
+                      ttlSeconds:
+                        type: integer
+                        format: int64
+                        description: Also deletes a Job this long after it finished.
+                        minimum: 0
+                        maximum: 315360000
               flow:
                 type: object
                 description: >-
@@ -436,6 +613,15 @@ spec:
                 format: date-time
                 description: Time when a run last completed successfully.
                 maxLength: 64
+              overdueTime:
+                type: string
+                format: date-time
+                description: Time from which the scheduler is overdue unless a run succeeds.
+                maxLength: 64
+              problem:
+                type: string
+                description: The start of the RunsHealthy condition's message, unless the runs are healthy.
+                maxLength: 1024
               consecutiveFailures:
                 type: integer
                 format: int64
@@ -455,7 +641,7 @@ spec:
                   maxLength: 1024
               conditions:
                 type: array
-                description: The Ready, Reconciling, Stalled, Suspended and RunsHealthy conditions of the resource.
+                description: The Ready, Reconciling, Stalled, Suspended, RunsHealthy and Overdue conditions of the resource.
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]

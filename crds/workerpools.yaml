@@ -62,6 +62,9 @@ spec:
             x-kubernetes-validations:
             - rule: '[has(self.app), has(self.command), has(self.handlers)].exists_one(x, x)'
               message: set exactly one of app, command and handlers
+            - rule: has(self.handlers) || size(self.queues) <= 64
+              fieldPath: .queues
+              message: a worker can serve at most 64 queues; split the pool
             - rule: has(self.handlers) || has(self.image)
               fieldPath: .image
               message: app and command need an image; set image
@@ -78,7 +81,7 @@ spec:
                 type: array
                 description: Queues to process. Demand is counted per queue, so pools should not share a queue.
                 minItems: 1
-                maxItems: 64
+                maxItems: 1000
                 x-kubernetes-list-type: set
                 items:
                   type: string
@@ -131,9 +134,9 @@ spec:
                   maxLength: 16384
               handlers:
                 type: array
-                description: Handlers that need no SDK. Each one serves its job name on all of the pool's queues.
+                description: Handlers that need no SDK. Each one serves one job name.
                 minItems: 1
-                maxItems: 256
+                maxItems: 1000
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [name]
                 items:
@@ -147,6 +150,10 @@ spec:
                       has(self.pod) ||
                       !(has(self.permanentExitCodes) || has(self.startTimeoutSeconds) || has(self.ttlSecondsAfterFinished))
                     message: permanentExitCodes, startTimeoutSeconds and ttlSecondsAfterFinished apply only to pod handlers
+                  - rule: >-
+                      has(self.pod) || !(has(self.activeDeadlineSeconds) || has(self.maxDisruptions) ||
+                      has(self.lostPodTimeoutSeconds) || has(self.podHistory))
+                    message: activeDeadlineSeconds, maxDisruptions, lostPodTimeoutSeconds and podHistory apply only to pod handlers
                   properties:
                     name:
                       type: string
@@ -168,12 +175,12 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                         spec:
                           type: object
-                          description: A pod spec. The operator validates it and reports errors in the pool's status.
+                          description: A pod spec. The operator validates it and reports errors in the status.
                           maxProperties: 64
                           x-kubernetes-preserve-unknown-fields: true
                     http:
                       type: object
-                      description: Sends each job's payload in a POST request.
+                      description: Sends each job's payload in an HTTP request.
                       required: [url]
                       properties:
                         url:
@@ -189,6 +196,21 @@ spec:
                             type: string
                             description: Value of the header.
                             maxLength: 4096
+                        method:
+                          type: string
+                          description: Method of the request. Defaults to POST. A GET request has no body.
+                          enum: [POST, PUT, PATCH, DELETE, GET]
+                        retryStatuses:
+                          type: array
+                          description: Statuses to retry in addition to 408, 425 and 5xx, such as 401 or 404.
+                          maxItems: 200
+                          x-kubernetes-list-type: set
+                          items:
+                            type: integer
+                            format: int32
+                            description: An HTTP status.
+                            minimum: 300
+                            maximum: 499
                         headersFrom:
                           type: object
                           description: Source of secret request headers, such as Authorization.
@@ -196,7 +218,7 @@ spec:
                           properties:
                             secretName:
                               type: string
-                              description: Secret in the pool's namespace. Each of its keys becomes a header.
+                              description: Secret in the same namespace. Each of its keys becomes a header.
                               minLength: 1
                               maxLength: 253
                     maxAttempts:
@@ -236,6 +258,79 @@ spec:
                       description: How long to keep a finished Kubernetes Job and its pod. Defaults to 600.
                       minimum: 0
                       maximum: 2592000
+                    activeDeadlineSeconds:
+                      type: integer
+                      format: int64
+                      description: >-
+                        Maximum duration of all attempts of a pod's job together, from the start of the first. The
+                        job then fails permanently.
+                      minimum: 1
+                      maximum: 315360000
+                    maxDisruptions:
+                      type: integer
+                      format: int64
+                      description: >-
+                        Number of evicted, preempted or deleted pods that an attempt replaces before it fails.
+                        Defaults to 10. To run a pod at most once, use 0 with one attempt.
+                      minimum: 0
+                      maximum: 999
+                    lostPodTimeoutSeconds:
+                      type: integer
+                      format: int64
+                      description: >-
+                        How long to wait for a pod after its deletion deadline before its node is considered lost.
+                        Use 0 to wait until it has terminated. Defaults to 60.
+                      minimum: 0
+                      maximum: 604800
+                    podHistory:
+                      type: object
+                      description: Keeps finished Jobs by count instead of by ttlSecondsAfterFinished.
+                      properties:
+                        succeeded:
+                          type: integer
+                          format: int64
+                          description: Number of succeeded Jobs to keep. Defaults to 3.
+                          minimum: 0
+                          maximum: 1000
+                        failed:
+                          type: integer
+                          format: int64
+                          description: Number of failed Jobs to keep. Defaults to 1.
+                          minimum: 0
+                          maximum: 1000
+                        ttlSeconds:
+                          type: integer
+                          format: int64
+                          description: Also deletes a Job this long after it finished.
+                          minimum: 0
+                          maximum: 315360000
+                    queues:
+                      type: array
+                      description: The pool's queues on which this handler serves its job name. Defaults to all of them.
+                      minItems: 1
+                      maxItems: 64
+                      x-kubernetes-list-type: set
+                      items:
+                        type: string
+                        description: Name of a queue.
+                        maxLength: 128
+                    owner:
+                      type: object
+                      description: The JobScheduler or FlowTemplate that defines the handler. The operator sets this in its own pool.
+                      required: [kind, name, uid]
+                      properties:
+                        kind:
+                          type: string
+                          description: Kind of the resource.
+                          enum: [JobScheduler, FlowTemplate]
+                        name:
+                          type: string
+                          description: Name of the resource.
+                          maxLength: 253
+                        uid:
+                          type: string
+                          description: UID of the resource.
+                          maxLength: 64
               concurrency:
                 type: integer
                 format: int32

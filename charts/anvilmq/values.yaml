@@ -38,6 +38,17 @@ implicitBrokers: true
 # the chart installs neither the CRD nor those permissions.
 workerPools: true
 
+# Run the pods and HTTP requests that are written inside JobSchedulers and FlowTemplates. With auto, they are on if the
+# chart installs its admission policy, which needs crds.install and Kubernetes 1.30. The policy accepts them only from
+# users who can create WorkerPools. With true, they are on even without the policy, so that anyone who can edit those
+# resources can create pods.
+inlineHandlers: auto
+
+# Defaults for the runners of pod and HTTP handlers. Accepts resources, nodeSelector, tolerations and priorityClassName.
+# It also accepts concurrency, which limits the running jobs of each 64 JobSchedulers and FlowTemplates in a namespace
+# and defaults to 100.
+runnerDefaults: {}
+
 # Additional labels for the objects that the chart creates, except the CRDs. They cannot override the chart's labels.
 commonLabels: {}
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import Any, Final, Literal, TypeVar
+from typing import Annotated, Any, Final, Literal, TypeVar
 
 import msgspec
 
@@ -298,6 +298,16 @@ class BrokerDefaults(msgspec.Struct, frozen=True, rename="camel", forbid_unknown
     network_policy: dict[str, Any] = msgspec.field(default_factory=dict)
     service_account: dict[str, Any] = msgspec.field(default_factory=dict)
     backup: dict[str, Any] = msgspec.field(default_factory=dict)
+
+
+class RunnerDefaults(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """The Helm chart's `runnerDefaults`. A pool's own resources and podTemplate take precedence."""
+
+    concurrency: Annotated[int, msgspec.Meta(ge=1, le=1_000)] = 100
+    resources: dict[str, Any] | None = None
+    node_selector: dict[str, str] | None = None
+    tolerations: list[dict[str, Any]] | None = None
+    priority_class_name: str | None = None
 
 
 def broker_spec(spec: Mapping[str, Any], defaults: BrokerDefaults, namespace: str) -> BrokerSpec:

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import base64
 import gzip
+from collections.abc import Collection
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
-from anvilmq_operator.model import GROUP, SecretName
+from anvilmq.manifests.inline import scheduler_queue
+from anvilmq_operator.model import GROUP, Malformed, SecretName
 
 POOL_LABEL: Final = f"{GROUP}/pool"
 """Label that holds the pool's name, on every object that belongs to it."""
+MANAGED_POOL: Final = "anvilmq-runner"
+"""The pool that the operator keeps for the handlers inside a namespace's JobSchedulers and FlowTemplates."""
 
 
 class HeadersFrom(msgspec.Struct, frozen=True, rename="camel"):
@@ -20,12 +25,30 @@ class HeadersFrom(msgspec.Struct, frozen=True, rename="camel"):
     secret_name: str
 
 
-class Http(msgspec.Struct, frozen=True, rename="camel"):
+class Http(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     """The request of an HTTP handler."""
 
     url: str
     headers: dict[str, str] = msgspec.field(default_factory=dict)
     headers_from: HeadersFrom | None = None
+    method: str = "POST"
+    retry_statuses: tuple[int, ...] = ()
+
+
+class PodHistory(msgspec.Struct, frozen=True, rename="camel"):
+    """How many of a handler's finished Jobs to keep, and optionally for how long."""
+
+    succeeded: int = 3
+    failed: int = 1
+    ttl_seconds: int | None = None
+
+
+class HandlerOwner(msgspec.Struct, frozen=True):
+    """The JobScheduler or FlowTemplate that defines a handler of the managed pool."""
+
+    kind: str
+    name: str
+    uid: str
 
 
 class Handler(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
@@ -39,6 +62,12 @@ class Handler(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     permanent_exit_codes: tuple[int, ...] = ()
     start_timeout_seconds: int = 300
     ttl_seconds_after_finished: int = 600
+    queues: tuple[str, ...] = ()
+    active_deadline_seconds: int | None = None
+    max_disruptions: int = 10
+    lost_pod_timeout_seconds: int = 60
+    pod_history: PodHistory | None = None
+    owner: HandlerOwner | None = None
 
 
 class Replicas(msgspec.Struct, frozen=True, rename="camel"):
@@ -75,6 +104,25 @@ class PoolSpec(msgspec.Struct, frozen=True, rename="camel"):
     def runs_pods(self) -> bool:
         """Whether the pool has a pod handler."""
         return any(handler.pod is not None for handler in self.handlers)
+
+    def bound(self, taken: Collection[str] = ()) -> PoolSpec:
+        """Return the spec with each handler's queues listed, and without the `taken` queues of another runner.
+
+        Raises:
+            Malformed: A handler names a queue that the pool does not have.
+        """
+        if not self.handlers:
+            return self
+        # Version 0.2 imported CronJobs in this layout, where each handler is meant for one queue.
+        is_import = set(self.queues) == {scheduler_queue(handler.name) for handler in self.handlers}
+        handlers = []
+        for handler in self.handlers:
+            if unknown := [queue for queue in handler.queues if queue not in self.queues]:
+                raise Malformed(f"handler {handler.name}: queue {unknown[0]} is not in spec.queues; add it there")
+            queues = handler.queues or ((scheduler_queue(handler.name),) if is_import else self.queues)
+            handlers.append(replace(handler, queues=tuple(queue for queue in queues if queue not in taken)))
+        queues = tuple(queue for queue in self.queues if queue not in taken)
+        return replace(self, queues=queues, handlers=tuple(item for item in handlers if item.queues))
 
 
 class Pool(msgspec.Struct, frozen=True):

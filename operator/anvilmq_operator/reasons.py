@@ -16,6 +16,7 @@ class Condition(StrEnum):
     STALLED = "Stalled"
     SUSPENDED = "Suspended"
     RUNS_HEALTHY = "RunsHealthy"
+    OVERDUE = "Overdue"
     DATABASE_AVAILABLE = "DatabaseAvailable"
     REACHABLE = "Reachable"
 
@@ -73,6 +74,9 @@ class Reason(StrEnum):
     NO_HANDLER = "NoHandler"
     RUN_BLOCKED = "RunBlocked"
     NO_RESULT = "NoResult"
+    # JobScheduler: Overdue
+    OVERDUE = "Overdue"
+    ON_TIME = "OnTime"
     # WorkerPool: Ready
     IDLE = "Idle"
     STARTING = "Starting"
@@ -105,6 +109,7 @@ class Reason(StrEnum):
     MIGRATION_FAILED = "MigrationFailed"
     REQUEST_DENIED = "RequestDenied"
     TOKENS_INVALID = "TokensInvalid"
+    HANDLERS_DISABLED = "HandlersDisabled"
     OK = "OK"
     # Suspended
     SPEC_SUSPENDED = "SpecSuspended"
@@ -131,6 +136,7 @@ STALLED: Final = frozenset(
         Reason.MIGRATION_FAILED,
         Reason.REQUEST_DENIED,
         Reason.TOKENS_INVALID,
+        Reason.HANDLERS_DISABLED,
         Reason.WORKER_FAILED,
     }
 )
@@ -194,9 +200,18 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
         **_DEFINITION,
         (Condition.RUNS_HEALTHY, Status.TRUE): frozenset({Reason.RUN_SUCCEEDED}),
         (Condition.RUNS_HEALTHY, Status.FALSE): frozenset(
-            {Reason.RUN_FAILED, Reason.RUN_CANCELLED, Reason.NO_WORKER, Reason.NO_HANDLER, Reason.RUN_BLOCKED}
+            {
+                Reason.RUN_FAILED,
+                Reason.RUN_CANCELLED,
+                Reason.NO_WORKER,
+                Reason.NO_HANDLER,
+                Reason.RUN_BLOCKED,
+                Reason.OVERDUE,
+            }
         ),
-        (Condition.RUNS_HEALTHY, Status.UNKNOWN): frozenset({Reason.NO_RESULT}),
+        (Condition.RUNS_HEALTHY, Status.UNKNOWN): frozenset({Reason.NO_RESULT, Reason.BROKER_NOT_READY}),
+        (Condition.OVERDUE, Status.TRUE): frozenset({Reason.OVERDUE}),
+        (Condition.OVERDUE, Status.FALSE): frozenset({Reason.ON_TIME}),
     },
     "FlowTemplate": _DEFINITION,
     "Queue": _DEFINITION,

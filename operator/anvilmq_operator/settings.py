@@ -62,6 +62,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     implicit_brokers: bool = True
     runner_image: str = ""
     runner_image_pull_policy: str = "IfNotPresent"
+    runner_defaults: model.RunnerDefaults = model.RunnerDefaults()
+    inline_handlers: bool = False
+
+    @property
+    def runs_handlers(self) -> bool:
+        """Whether JobSchedulers and FlowTemplates can contain pods and HTTP requests."""
+        return self.inline_handlers and model.WORKER_POOL in self.kinds
 
     @property
     def is_clusterwide(self) -> bool:
@@ -123,6 +130,13 @@ def _parse_defaults(text: str) -> model.BrokerDefaults:
     except (OSError, yaml.YAMLError, msgspec.ValidationError, ValueError) as error:
         raise ValueError(f"a YAML file of broker defaults ({error})") from None
     return defaults
+
+
+def _parse_runner_defaults(text: str) -> model.RunnerDefaults:
+    try:
+        return msgspec.json.decode(text or "{}", type=model.RunnerDefaults)
+    except msgspec.DecodeError as error:
+        raise ValueError(f"a JSON object of runner defaults ({error})") from None
 
 
 _SECONDS: Final = ValueType("SECONDS", _parse_seconds)
@@ -195,6 +209,19 @@ TABLE: Final = (
         one_of("Always", "IfNotPresent", "Never"),
         "IfNotPresent",
         "Pull policy for the runner image.",
+    ),
+    _setting(
+        "runner_defaults",
+        ValueType("JSON", _parse_runner_defaults),
+        "",
+        "Resources and placement of runners, in the format of the chart's runnerDefaults.",
+    ),
+    _setting(
+        "inline_handlers",
+        BOOLEAN,
+        "0",
+        "Set to 1 to run the pods and HTTP requests in JobSchedulers and FlowTemplates. Without the chart's admission "
+        "policy, anyone who can edit those resources can then create pods.",
     ),
     _setting(
         "implicit_broker_seconds",

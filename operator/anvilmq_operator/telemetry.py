@@ -37,6 +37,12 @@ class Telemetry:
             "kind",
             "action",
         )
+        self.overdue = self._gauge(
+            "scheduler_overdue_timestamp_seconds",
+            "Unix time from which a JobScheduler is overdue. Unlike the broker's metric, it remains while the broker is down.",
+            "scheduler_namespace",
+            "scheduler",
+        )
         self.pool_replicas = self._gauge("pool_replicas", "Desired replicas of all WorkerPools together.")
         self.pool_scalings = self._counter("pool_scalings", "Changes to the size of a WorkerPool.", "direction")
         self.event_loop_lag_seconds = self._gauge("event_loop_lag_seconds", "Scheduling delay of the event loop.")

@@ -32,3 +32,9 @@ pulling one from Docker Hub could run someone else's code. The operator applies 
 {{- define "anvilmq.isLocalImage" -}}
 {{- if and (has .repository (list "anvilmq/operator" "anvilmq/broker")) (not .digest) }}true{{ end -}}
 {{- end }}
+
+{{/* Render "true" if the chart installs the policy that limits who can put a pod into a JobScheduler or FlowTemplate. */}}
+{{- define "anvilmq.hasPolicy" -}}
+{{- $isOff := or (eq (toString .Values.workerPools) "false") (eq (toString .Values.inlineHandlers) "false") -}}
+{{- if and .Values.crds.install (not $isOff) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}true{{ end -}}
+{{- end }}

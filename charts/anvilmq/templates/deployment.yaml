@@ -85,6 +85,12 @@ spec:
         {{- if ne (toString .Values.workerPools) "false" }}
         - --runner-image={{ include "anvilmq.image" (dict "image" .Values.image "chart" .Chart) }}
         - --runner-image-pull-policy={{ if include "anvilmq.isLocalImage" .Values.image }}Never{{ else }}{{ .Values.image.pullPolicy }}{{ end }}
+        {{- if or (include "anvilmq.hasPolicy" .) (eq (toString .Values.inlineHandlers) "true") }}
+        - --inline-handlers=1
+        {{- end }}
+        {{- with .Values.runnerDefaults }}
+        - {{ printf "--runner-defaults=%s" (toJson .) | quote }}
+        {{- end }}
         {{- else }}
         - --worker-pools=0
         {{- end }}

@@ -77,6 +77,11 @@
 - apiGroups: [anvilmq.io]
   resources: [workerpools]
   verbs: [get, list, watch]
+# This pool runs the pods and HTTP requests that are written inside JobSchedulers and FlowTemplates.
+- apiGroups: [anvilmq.io]
+  resources: [workerpools]
+  resourceNames: [anvilmq-runner]
+  verbs: [create, patch, delete]
 - apiGroups: [anvilmq.io]
   resources: [workerpools/status]
   verbs: [get, patch]

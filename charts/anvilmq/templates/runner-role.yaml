@@ -12,6 +12,10 @@ metadata:
   labels:
     {{- include "anvilmq.labels" $ | nindent 4 }}
 rules:
+- apiGroups: [anvilmq.io]
+  resources: [workerpools]
+  resourceNames: [anvilmq-runner]
+  verbs: [get]
 - apiGroups: [batch]
   resources: [jobs]
   verbs: [get, list, watch, create, patch, delete]

@@ -15,6 +15,7 @@ from anvilmq_operator.clients.events import Events
 from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.clients.statuses import StatusWriter
 from anvilmq_operator.clock import Clock
+from anvilmq_operator.controllers.managed_pool import ManagedPools
 from anvilmq_operator.controllers.registry import Registry
 from anvilmq_operator.controllers.workqueue import Backoff, Workqueue
 from anvilmq_operator.errors import KubeError
@@ -30,6 +31,8 @@ CREATE_BROKER: Final = "Grace"
 RESYNC: Final = "Round"
 REMOVAL: Final = "Removal"
 DEMAND: Final = "Demand"
+HEALTH: Final = "Health"
+HANDLERS: Final = "Handlers"
 """Values of `Key.kind` for queued tasks that do not reconcile a resource. The values also appear as metric labels."""
 
 BROKER_LOOKUP_INTERVAL_MS: Final = 5_000
@@ -51,6 +54,7 @@ class Context:
         self.events = Events(api, clock, settings.pod_name)
         self.statuses = StatusWriter(api, clock)
         self.registry = Registry()
+        self.managed_pools = ManagedPools(settings, api, brokers, self.registry)
         self.log = structlog.get_logger("anvilmq.operator")
         self.expansion_rejected: dict[str, ExpansionBackoff] = {}
         """The most recent rejected volume expansion in each namespace."""

@@ -10,13 +10,16 @@ from anvilmq.manifests.specs import TemplateSpec
 from anvilmq_operator import definitions, model
 from anvilmq_operator.clients import observe
 from anvilmq_operator.controllers import scheduler
-from anvilmq_operator.controllers.context import Context
+from anvilmq_operator.controllers.context import HANDLERS, Context
+from anvilmq_operator.controllers.managed_pool import OWNER_KINDS, PoolTaken
 from anvilmq_operator.controllers.registry import Removal, has_drifted
+from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import definition as plan
 from anvilmq_operator.plan import verdicts
 from anvilmq_operator.plan.definition import Stored
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState, BrokerView
+from anvilmq_operator.pools import MANAGED_POOL
 from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1 import (
     flow_template_service_pb2,
@@ -58,6 +61,8 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
             status = await scheduler.complete_status(ctx, current, status)
         elif stored is not None and stored.uid == current.uid and entry.is_stalled:
             status = plan.with_runs(current, dict(current.status), stored, now)
+    elif key.kind == model.JOB_SCHEDULER and plan.is_applied(current) and not current.is_paused:
+        status = plan.during_outage(current, status or dict(current.status), now)
     if status is not None and not plan.same(status, current.status, times=listed or step.send):
         await ctx.write_status(current, status)
 
@@ -78,6 +83,8 @@ async def remove(ctx: Context, key: model.Key) -> None:
             ctx.log.info("removal_failed", kind=resource.key.kind, name=resource.key.name, error=str(error))
         else:
             ctx.registry.removals.pop(key, None)
+            if plan.has_handlers(resource):
+                ctx.queue.add(model.Key(HANDLERS, resource.key.namespace, ""))
             return
     tries = removal.tries + 1
     if tries < MAX_REMOVAL_ATTEMPTS and broker.state is not BrokerState.MISSING:
@@ -112,6 +119,11 @@ async def _send(ctx: Context, resource: model.Resource, broker: BrokerView) -> d
     """Send the definition and return the new status, or None to leave the status unchanged."""
     now = ctx.clock.wall_ms()
     try:
+        invalid, refusal = await ctx.managed_pools.check(resource)
+        if invalid is not None:
+            return _rejected(ctx, resource, broker, invalid)
+        if refusal:
+            await ctx.events.post(resource, Reason.REQUEST_DENIED, refusal, warning=True)
         if resource.adopts:
             await _release_from_other_namespace(ctx, resource)
         stored = await _upsert(ctx, resource)
@@ -123,7 +135,28 @@ async def _send(ctx: Context, resource: model.Resource, broker: BrokerView) -> d
     if stored is None:
         return None
     ctx.registry.rejected.pop(resource.key, None)
+    if (problem := await _publish_handlers(ctx, resource)) is not None:
+        return plan.failed(resource, problem, now)
     return plan.applied(resource, stored, ctx.clock.wall_ms())
+
+
+async def _publish_handlers(ctx: Context, resource: model.Resource) -> Verdict | None:
+    """Give the resource's handlers to the runner, so that they apply to every run once it is Ready."""
+    namespace = resource.key.namespace
+    if resource.key.kind not in OWNER_KINDS or not ctx.managed_pools.is_used(namespace):
+        return None
+    try:
+        await ctx.managed_pools.publish(resource)
+    except PoolTaken as error:
+        return Verdict(Reason.NAME_CONFLICT, str(error))
+    except KubeError as error:
+        if not (error.is_denied or error.is_invalid or "too large" in error.message):
+            raise
+        return Verdict(Reason.REQUEST_DENIED, f"cannot update WorkerPool {MANAGED_POOL}: {error.message}")
+    # A pool from an earlier import must stop serving the resource's queue.
+    for entry in ctx.registry.of(namespace, model.WORKER_POOL):
+        ctx.queue.add(entry.key, 1.0)
+    return None
 
 
 async def _release_from_other_namespace(ctx: Context, resource: model.Resource) -> None:

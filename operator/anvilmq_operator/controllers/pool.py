@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from anvilmq import errors
+from anvilmq.manifests import inline
+from anvilmq.worker import MAX_QUEUES
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import observe
 from anvilmq_operator.controllers.context import DEMAND, Context
@@ -15,7 +17,7 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import drift, pods, pool_status, view
 from anvilmq_operator.plan.scaling import Demand, Scaler
 from anvilmq_operator.plan.verdicts import Verdict
-from anvilmq_operator.pools import Handler, Pool, PoolSpec
+from anvilmq_operator.pools import MANAGED_POOL, Handler, Pool, PoolSpec
 from anvilmq_operator.reasons import Condition, Reason
 from anvilmq_operator.render import Manifest, attempt, tokens
 from anvilmq_operator.render import names as n
@@ -34,6 +36,7 @@ class _State:
     Attributes:
         reading: The latest demand, or why it is unknown.
         replicas: The size that the latest reconciliation asked for.
+        is_superseded: Whether the managed pool has taken over all of the pool's handlers.
         valid: The handlers whose pod templates have passed a dry run, by name.
         applied: For each kind, the manifest that was last applied and the object that resulted.
     """
@@ -43,6 +46,7 @@ class _State:
     scaler: Scaler
     replicas: int
     reading: Demand | Verdict | None = None
+    is_superseded: bool = False
     valid: dict[str, Handler] = field(default_factory=dict)
     applied: dict[str, tuple[str, str]] = field(default_factory=dict)
 
@@ -119,7 +123,9 @@ class PoolController:
         ctx.queue.add(model.Key(DEMAND, namespace, name), self._poll_s(state.spec))
         before = state.reading
         await self._read_demand(state)
-        if self._desired(state) != state.replicas or type(before) is not type(state.reading):
+        if (self._desired(state) != state.replicas and not state.is_superseded) or type(before) is not type(
+            state.reading
+        ):
             ctx.queue.add(key)
         elif state.reading != before:
             # Only the numbers in the status are outdated, so limit the rate of writes.
@@ -128,6 +134,8 @@ class PoolController:
     def _poll_s(self, spec: PoolSpec) -> float:
         # A pool of a fixed size needs its demand only for its status.
         poll_s = self._ctx.settings.poll_seconds
+        if len(spec.queues) > MAX_QUEUES:
+            return 12 * poll_s
         return min(MAX_POLL_S, poll_s) if spec.replicas.max > spec.replicas.min or not spec.replicas.min else 2 * poll_s
 
     def _state(self, resource: model.Resource, deployment: Manifest | None) -> _State:
@@ -180,9 +188,14 @@ class PoolController:
             runner_image_pull_policy=settings.runner_image_pull_policy,
             role_kind="ClusterRole" if settings.is_clusterwide else "Role",
             defaults=settings.broker_defaults,
+            runner=settings.runner_defaults,
         )
         try:
-            manifest = render.deployment(pool, state.spec, environment, state.replicas)
+            spec = state.spec.bound(await self._taken_queues(state))
+            state.is_superseded = bool(state.spec.handlers and not spec.handlers)
+            if state.is_superseded:
+                spec, state.replicas = state.spec.bound(), 0
+            manifest = render.deployment(pool, spec, environment, state.replicas)
             for item in render.permissions(pool, environment) if state.spec.runs_pods else ():
                 await self._apply_object(state, item, await self._find(item["kind"], pool))
             applied = await self._apply_object(state, manifest, deployment)
@@ -199,6 +212,14 @@ class PoolController:
             cause = f" for a demand of {state.demand.total}" if state.demand else ""
             await ctx.events.post(resource, "Scaled", f"scaled from {before} to {state.replicas} replicas{cause}")
         return applied
+
+    async def _taken_queues(self, state: _State) -> set[str]:
+        """Return the queues of imported CronJobs that have been imported again, as JobSchedulers with their own pods."""
+        pool, prefix = state.pool, inline.scheduler_queue("")
+        if pool.name == MANAGED_POOL or not any(queue.startswith(prefix) for queue in state.spec.queues):
+            return set()
+        managed = await self._ctx.kube.find(model.WORKER_POOL, pool.namespace, MANAGED_POOL)
+        return set(managed["spec"]["queues"]) if managed else set()
 
     async def _find(self, kind: str, pool: Pool) -> Manifest | None:
         return await self._ctx.kube.find(kind, pool.namespace, render.object_name(pool.name))
@@ -226,8 +247,13 @@ class PoolController:
                 await self._ctx.kube.delete(kind, pool.namespace, live["metadata"]["name"], live["metadata"]["uid"])
 
     async def _check_templates(self, state: _State) -> Verdict | None:
-        """Validate the pod templates. The other handlers keep working while one of them is invalid."""
-        handlers = {handler.name: handler for handler in state.spec.handlers if handler.pod is not None}
+        """Validate the pod templates. The other handlers keep working while one of them is invalid.
+
+        A managed handler is validated with its own resource instead.
+        """
+        handlers = {
+            handler.name: handler for handler in state.spec.handlers if handler.pod is not None and not handler.owner
+        }
         changed = [name for name, handler in handlers.items() if state.valid.get(name) != handler]
         messages = await asyncio.gather(*(self._template_error(state.pool, handlers[name]) for name in changed))
         invalid = {name: message for name, message in zip(changed, messages, strict=True) if message}

@@ -20,7 +20,7 @@ from anvilmq_operator.controllers.resync import Resync
 from anvilmq_operator.controllers.workqueue import Workqueue
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.run import needs_cancellation
-from anvilmq_operator.pools import POOL_LABEL
+from anvilmq_operator.pools import MANAGED_POOL, POOL_LABEL
 from anvilmq_operator.render.names import DASHBOARD, NAME
 
 DELETED: Final = "DELETED"
@@ -95,6 +95,8 @@ class Reconciler:
             ctx.queue_dependents(key)
         elif key.kind == model.WORKER_POOL:
             ctx.queue.add(key)
+            if key.name == MANAGED_POOL and ctx.managed_pools.is_used(key.namespace):
+                ctx.queue.add(model.Key(context.HANDLERS, key.namespace, ""))
 
     def _skipped_finalizer(self, resource: model.Resource) -> bool:
         """Return whether this is an unfinished FlowRun that was deleted without our finalizer."""
@@ -138,6 +140,10 @@ class Reconciler:
                 await default_broker.ensure(ctx, key.namespace)
             case context.RESYNC:
                 await self.resync.sync_namespace(key.namespace)
+            case context.HEALTH:
+                await self.resync.check_health(key.namespace)
+            case context.HANDLERS:
+                await ctx.managed_pools.sync(key.namespace)
             case context.REMOVAL:
                 await self._remove(key)
 

@@ -14,6 +14,7 @@ from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.plan import definition, run, run_health, verdicts, view
 from anvilmq_operator.plan.definition import Rejection, Stored
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
+from anvilmq_operator.pools import MANAGED_POOL
 from anvilmq_operator.reasons import STALLED, Condition
 from anvilmq_proto.v1 import flow_service_pb2
 
@@ -24,7 +25,7 @@ class Entry(msgspec.Struct, frozen=True):
     Attributes:
         synced: Whether the broker has stored the current generation, or a WorkerPool is ready.
         reason: Reason of the Ready or Succeeded condition.
-        message: Message of the Succeeded condition.
+        message: Message of a FlowRun's Succeeded condition, or of a WorkerPool's Ready condition.
         times: Values of the status fields that change with each scheduled run.
     """
 
@@ -46,6 +47,10 @@ class Entry(msgspec.Struct, frozen=True):
     submitted_ms: int = 0
     is_open: bool = False
     """True for a FlowRun that has not finished."""
+    health_message: str = ""
+    has_handlers: bool = False
+    overdue_at_ms: int = 0
+    is_overdue: bool = False
 
     @property
     def is_stalled(self) -> bool:
@@ -96,7 +101,10 @@ class Registry:
             return self._remember_broker(resource)
         self.entries[resource.key] = entry_of(resource)
         if resource.key.kind == model.WORKER_POOL:
-            is_working = not (resource.is_paused or self.entries[resource.key].is_stalled)
+            # The managed pool never scales to zero, so a queue that it does not serve is a problem.
+            is_working = not (
+                resource.is_paused or self.entries[resource.key].is_stalled or resource.key.name == MANAGED_POOL
+            )
             self._pool_queues[resource.key] = resource.spec["queues"] if is_working else []
         return resource.key.kind == model.FLOW_TEMPLATE and self._remember_template(resource)
 
@@ -215,9 +223,15 @@ def entry_of(resource: model.Resource) -> Entry:
         health_reason=conditions.reason_of(resource.status, Condition.RUNS_HEALTHY),
         flow_id=run.flow_id(resource),
         progress=str(resource.status.get("progress", "")),
-        message=conditions.find(resource.status, Condition.SUCCEEDED).get("message", ""),
+        message=conditions.find(resource.status, main).get("message", ""),
         submitted_ms=conditions.parse_ms(resource.status.get("submitTime")) or 0,
         is_open=resource.key.kind == model.FLOW_RUN and not run.is_finished(resource),
+        health_message=conditions.find(resource.status, Condition.RUNS_HEALTHY).get("message", ""),
+        has_handlers=is_definition and definition.has_handlers(resource),
+        overdue_at_ms=0
+        if resource.spec.get("suspend")
+        else conditions.parse_ms(resource.status.get("overdueTime")) or 0,
+        is_overdue=conditions.is_true(resource.status, Condition.OVERDUE),
     )
 
 
@@ -243,10 +257,20 @@ def needs_work(entry: Entry, stored: Stored | None, *, rejected: bool, undeclare
     return bool(stored.problem_reason)
 
 
+def has_new_health(entry: Entry, stored: Stored) -> bool:
+    """Return whether a scheduler's RunsHealthy or Overdue condition is outdated."""
+    if stored.health is None or stored.uid != entry.uid:
+        return False
+    health = run_health.condition(stored.health, stored.blocker)
+    # A long message is truncated in the status.
+    is_same = health.reason == entry.health_reason and health.message.startswith(entry.health_message.removesuffix("…"))
+    return not is_same or stored.health.overdue != entry.is_overdue
+
+
 def _has_new_runs(entry: Entry, stored: Stored, undeclared: Collection[str]) -> bool:
     if entry.key.kind != model.JOB_SCHEDULER or stored.uid != entry.uid:
         return False
-    if stored.health is not None and run_health.condition(stored.health, stored.blocker).reason != entry.health_reason:
+    if has_new_health(entry, stored):
         return True
     fields = zip(definition.SCHEDULE_FIELDS, definition.times_of(stored), entry.times, strict=True)
     return any(str(value) != reported for name, value, reported in fields if name not in undeclared)

@@ -7,6 +7,7 @@ A *resync* restores a Broker's deleted objects and compares the namespace's defi
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
@@ -19,16 +20,20 @@ from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import kube, observe, runs
 from anvilmq_operator.controllers import definition as definition_controller
 from anvilmq_operator.controllers import run as run_controller
-from anvilmq_operator.controllers.context import CREATE_BROKER, RESYNC, Context, broker_key
-from anvilmq_operator.controllers.registry import Entry, has_drifted, needs_work
+from anvilmq_operator.controllers.context import CREATE_BROKER, HANDLERS, HEALTH, RESYNC, Context, broker_key
+from anvilmq_operator.controllers.registry import Entry, has_drifted, has_new_health, needs_work
 from anvilmq_operator.definitions import TYPES, stored_name
 from anvilmq_operator.errors import KubeError
+from anvilmq_operator.plan import blockers
 from anvilmq_operator.plan.definition import Stored, stored_of
 from anvilmq_operator.plan.view import BrokerState
+from anvilmq_operator.pools import MANAGED_POOL
 from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1 import system_service_pb2
 
 AUDIT_S: Final = 600.0
+CHECKS_PER_RESYNC: Final = 4
+"""The health of schedulers is checked this many times in each resync interval."""
 MAX_STALE_MS: Final = 60_000
 """A watch is considered dead if a cached resource stays out of date for this long."""
 OVERDUE_MS: Final = run_controller.FINALIZE_TIMEOUT_MS + 120_000
@@ -63,12 +68,12 @@ class Resync:
         self._last_alive_ms[kind] = self._ctx.clock.monotonic_ms()
 
     async def run(self) -> None:
-        """Queue a resync of every namespace at the configured interval, with 20% jitter."""
-        while True:
-            await asyncio.sleep(self._ctx.settings.resync_seconds * random.uniform(0.8, 1.2))
+        """Queue a resync of every namespace at the configured interval, with 20% jitter, and health checks between."""
+        for turn in itertools.count(1):
+            await asyncio.sleep(self._ctx.settings.resync_seconds / CHECKS_PER_RESYNC * random.uniform(0.8, 1.2))
             self._measure()
             for namespace in sorted(self._ctx.registry.namespaces()):
-                self._ctx.queue.add(model.Key(RESYNC, namespace, ""))
+                self._ctx.queue.add(model.Key(HEALTH if turn % CHECKS_PER_RESYNC else RESYNC, namespace, ""))
 
     async def run_audits(self) -> None:
         """Compare the cache with the API server periodically.
@@ -95,8 +100,11 @@ class Resync:
             return
         ctx.queue.add(broker_key(namespace))
         self._enqueue(ctx.registry.of(namespace, model.WORKER_POOL))
+        if ctx.managed_pools.is_used(namespace):
+            ctx.queue.add(model.Key(HANDLERS, namespace, ""))
         waiting = [entry for entry in ctx.registry.of(namespace) if _is_waiting(entry)]
         if broker.state is not BrokerState.READY:
+            self._report_outage(namespace)
             # Skip resources whose status already reports the broker's state.
             self._enqueue(entry for entry in waiting if entry.reason not in _waiting_reasons(broker.state))
             return
@@ -133,9 +141,39 @@ class Resync:
             for orphan in orphans:
                 await self._sweep(namespace, key, orphan)
 
+    async def check_health(self, namespace: str) -> None:
+        """Queue the schedulers whose health has changed. Other changes wait for the next resync."""
+        ctx, broker = self._ctx, self._ctx.registry.brokers.get(namespace)
+        if broker is None or broker.state is not BrokerState.READY:
+            self._report_outage(namespace)
+            return
+        entries = [entry for entry in ctx.registry.of(namespace, model.JOB_SCHEDULER) if not entry.paused]
+        pooled = ctx.registry.pooled_queues(namespace)
+        try:
+            listed = await self._list(namespace) if entries else {}
+            for entry in entries:
+                for item in listed.get(entry.key, ()):
+                    stored = await self._with_blocker(entry.key, stored_of(item, pooled), pooled)
+                    if ctx.registry.entries.get(entry.key) is entry and has_new_health(entry, stored):
+                        self._work(entry, stored)
+        except errors.AnvilError as error:
+            ctx.log.info("broker_silent", namespace=namespace, error=str(error))
+
+    def _report_outage(self, namespace: str) -> None:
+        """Queue the schedulers whose status does not yet show the effect of a broker that is down."""
+        now_ms = self._ctx.clock.wall_ms()
+        for entry in self._ctx.registry.of(namespace, model.JOB_SCHEDULER):
+            is_hidden = entry.has_handlers and entry.health_reason != Reason.BROKER_NOT_READY
+            if entry.synced and (is_hidden or (0 < entry.overdue_at_ms <= now_ms and not entry.is_overdue)):
+                self._ctx.queue.add(entry.key)
+
     async def _with_blocker(self, key: model.Key, stored: Stored, pooled: set[str]) -> Stored:
         """Look up what blocks a scheduler's latest run, unless that run has finished. Raises AnvilError."""
         run_id, finished = stored.last_flow_id or stored.last_job_id, self._ctx.registry.finished_runs
+        entries = self._ctx.registry.entries
+        if stored.health is not None and stored.health.unserved_queue and key in entries and entries[key].has_handlers:
+            pool = entries.get(model.Key(model.WORKER_POOL, key.namespace, MANAGED_POOL))
+            return msgspec.structs.replace(stored, blocker=blockers.no_runner(pool.message if pool else ""))
         if not run_id or finished.get(key) == run_id or stored.health is None or stored.health.unserved_queue:
             return stored
         inspect = runs.inspect_flow if stored.last_flow_id else runs.inspect_job
@@ -271,6 +309,10 @@ class Resync:
         for broker in self._ctx.registry.brokers.values():
             if broker.state is not BrokerState.MISSING:
                 counts[model.BROKER, str(broker.state is BrokerState.READY).lower()] += 1
+        telemetry.overdue.clear()
+        for entry in self._ctx.registry.entries.values():
+            if entry.overdue_at_ms:
+                telemetry.overdue.labels(entry.key.namespace, entry.key.name).set(entry.overdue_at_ms / 1_000)
         telemetry.objects.clear()
         for (kind, ready), count in counts.items():
             telemetry.objects.labels(kind, ready).set(count)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from anvilmq_operator import conditions
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.render.attempt import AttemptId
@@ -62,9 +63,34 @@ def main_containers(pod: Live) -> list[str]:
     return [item["name"] for item in pod["spec"]["containers"]]
 
 
-def current_pod(job_pods: Sequence[Live]) -> Live | None:
-    """Return the latest pod, or None while the Job has yet to create one or to replace one that was evicted."""
-    return job_pods[-1] if job_pods and not (is_disrupted(job_pods[-1]) and is_finished(job_pods[-1])) else None
+def exceeded_deadline(job: Live) -> bool:
+    """Return whether Kubernetes is stopping the Job, or has stopped it, because of its deadline."""
+    return any(item.get("reason") == "DeadlineExceeded" for item in (job.get("status") or {}).get("conditions", ()))
+
+
+def may_be_running(pod: Live, lost_timeout_s: int, now_ms: int) -> bool:
+    """Return whether to wait for a pod. One that outlives its deletion deadline by the timeout has lost its node."""
+    deadline_ms = conditions.parse_ms(pod["metadata"].get("deletionTimestamp"))
+    is_lost = bool(lost_timeout_s and deadline_ms is not None and now_ms >= deadline_ms + lost_timeout_s * 1_000)
+    return not (is_finished(pod) or is_lost)
+
+
+def running_problem(pod: Live) -> tuple[str, str] | None:
+    """Return a reason and a message if a running pod cannot be expected to succeed."""
+    status, name = pod.get("status") or {}, pod["metadata"]["name"]
+    states = {container: container_state(pod, container) for container in main_containers(pod)}
+    running = [container for container, state in states.items() if "running" in state]
+    for container, state in states.items():
+        if running and state.get("terminated", {}).get("exitCode"):
+            ended = pods.describe_exit(state["terminated"])
+            return "ContainerFailed", f"container {container} of pod {name} {ended}, but {running[0]} is still running"
+    # The node controller changes only Ready, whereas the kubelet also changes ContainersReady.
+    ready = {item["type"]: item["status"] for item in status.get("conditions", ())}
+    if (ready.get("Ready"), ready.get("ContainersReady")) == ("False", "True") and not pod["spec"].get(
+        "readinessGates"
+    ):
+        return "NodeNotReady", f"node {pod['spec'].get('nodeName')} of pod {name} is not responding"
+    return None
 
 
 def is_starting(pod: Live) -> bool:
@@ -90,12 +116,10 @@ def result(job_pods: Sequence[Live]) -> str | None:
     return None
 
 
-def failure(condition: Live, job_pods: Sequence[Live]) -> Failure:
-    """Explain a Job's Failed condition."""
-    if condition.get("reason") == "DeadlineExceeded":
-        return Failure("the pod exceeded the attempt timeout")
+def failure(job_pods: Sequence[Live]) -> Failure:
+    """Explain why a Job failed."""
     for pod in reversed(job_pods):
-        if pods.phase(pod) != "Failed" or is_disrupted(pod):
+        if pods.phase(pod) != "Failed":
             continue
         subject, status = f"pod {pod['metadata']['name']}", pod["status"]
         # The kubelet gives a reason of its own when it stops or rejects a pod, for example for using too much disk.
@@ -106,10 +130,25 @@ def failure(condition: Live, job_pods: Sequence[Live]) -> Failure:
             if ended.get("exitCode"):
                 summary = f"container {name} of {subject} {pods.describe_exit(ended)}"
                 return Failure(summary, ended.get("message", ""), ended["exitCode"])
-    return Failure("the pod was deleted before it finished")
+    return Failure("the pod failed without an exit code")
 
 
-def is_disrupted(pod: Live) -> bool:
-    """Return whether the pod was evicted or preempted, in which case its Job replaces it."""
-    conditions = (pod.get("status") or {}).get("conditions", ())
-    return any(item["type"] == "DisruptionTarget" and item["status"] == "True" for item in conditions)
+def disruption(job: Live, job_pods: Sequence[Live]) -> str:
+    """Describe how the Job's pod was evicted, preempted or deleted before it had finished, or return ""."""
+    if not job_pods:
+        return "the pod was deleted" if (ending(job) or {}).get("type") == "Failed" else ""
+    pod = job_pods[-1]
+    metadata, marks = pod["metadata"], (pod.get("status") or {}).get("conditions", ())
+    mark = next((item for item in marks if item["type"] == "DisruptionTarget" and item["status"] == "True"), None)
+    # Kubernetes can mark a pod and then decide not to evict it.
+    if not (pods.is_deleting(pod) or (mark and is_finished(pod))):
+        return ""
+    began_ms = conditions.parse_ms(mark.get("lastTransitionTime")) if mark else None
+    if began_ms is None and (deadline_ms := conditions.parse_ms(metadata.get("deletionTimestamp"))) is not None:
+        began_ms = deadline_ms - metadata.get("deletionGracePeriodSeconds", 0) * 1_000
+    ends = [container_state(pod, name).get("terminated", {}).get("finishedAt") for name in main_containers(pod)]
+    if began_ms and all(end and (conditions.parse_ms(end) or 0) < began_ms for end in ends):
+        return ""  # A drain also deletes pods that have already finished.
+    return f"pod {metadata['name']} was " + (
+        f"evicted ({mark.get('reason', 'no reason given')})" if mark else "deleted"
+    )

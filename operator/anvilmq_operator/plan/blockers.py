@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Final
 
+from anvilmq.tooling import job_reasons
 from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.pools import MANAGED_POOL
 from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1 import flow_service_pb2
 from anvilmq_proto.v1 import types_pb2 as types
@@ -17,12 +19,15 @@ _UNSUCCESSFUL: Final = (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED)
 def suspects(root: flow_service_pb2.FlowTree) -> list[str]:
     """Return the IDs of the jobs that may block the flow, with one job for each queue and name."""
     jobs: dict[tuple[str, str], str] = {}
+    active: dict[tuple[str, str], str] = {}
     for node in _walk(root):
         job = node.job
         has_failed_child = any(child.job.state in _UNSUCCESSFUL for child in node.children)
-        if job.state in _QUEUED or (job.state == types.JOB_STATE_WAITING_CHILDREN and has_failed_child):
+        if job.state == types.JOB_STATE_ACTIVE:
+            active.setdefault((job.queue, job.name), job.job_id)
+        elif job.state in _QUEUED or (job.state == types.JOB_STATE_WAITING_CHILDREN and has_failed_child):
             jobs.setdefault((job.queue, job.name), job.job_id)
-    return list(jobs.values())
+    return [*jobs.values(), *active.values()]
 
 
 def of(job: types.Job, pooled: Collection[str] = ()) -> Verdict | None:
@@ -31,6 +36,8 @@ def of(job: types.Job, pooled: Collection[str] = ()) -> Verdict | None:
     A queue in `pooled` is not blocked by a lack of workers, because its pool is starting one.
     """
     wait = job.wait
+    if job.blocked.reason:
+        return reported(job.blocked)
     if wait.reason == types.WAIT_REASON_NO_WORKER and job.queue not in pooled:
         return no_worker(job.queue)
     if wait.reason == types.WAIT_REASON_QUEUE_PAUSED:
@@ -47,6 +54,17 @@ def of(job: types.Job, pooled: Collection[str] = ()) -> Verdict | None:
         message = f"a worker of queue {job.queue} has no handler for job {job.name}; add one or correct the job name"
         return Verdict(Reason.NO_HANDLER, message)
     return None
+
+
+def reported(blocked: types.Blocked) -> Verdict:
+    """Describe a running job that its worker reports as blocked."""
+    return Verdict(Reason.RUN_BLOCKED, f"{job_reasons.describe_blocked(blocked)} (job {blocked.job_id})")
+
+
+def no_runner(cause: str) -> Verdict:
+    """Describe a waiting job whose handler belongs to the operator's own pool."""
+    detail = f": {cause}" if cause else ""
+    return Verdict(Reason.NO_WORKER, f"the runner is not ready (kubectl describe workerpool {MANAGED_POOL}){detail}")
 
 
 def no_worker(queue: str) -> Verdict:

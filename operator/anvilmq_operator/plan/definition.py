@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from anvilmq.manifests import inline
 from anvilmq.manifests.specs import TemplateSpec
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.conditions import DesiredCondition
@@ -216,6 +217,9 @@ def _missing_feature(resource: model.Resource, broker: BrokerView) -> str:
     needed = [FEATURES[resource.key.kind]]
     if "flow" in resource.spec:
         needed.append("templates")
+    has_deadlines = "overdueAfterSeconds" in resource.spec or resource.spec.get("waitingRuns") == "Latest"
+    if has_deadlines or has_handlers(resource):
+        needed.append("scheduler_deadlines")
     return next((item for item in needed if broker.lacks(item)), "")
 
 
@@ -236,9 +240,35 @@ def _with_hash(resource: model.Resource, status: dict[str, Any], stored: Stored,
 def with_runs(resource: model.Resource, status: dict[str, Any], stored: Stored, now_ms: int) -> dict[str, Any]:
     """Return the status with the times and results of the scheduler's runs."""
     if stored.health is not None:
-        status = with_condition(resource, status, run_health.condition(stored.health, stored.blocker), now_ms)
+        overdue = run_health.overdue(stored.health.overdue_at_ms, is_overdue=stored.health.overdue)
+        status = _with_health(resource, status, run_health.condition(stored.health, stored.blocker), now_ms)
+        status = with_condition(resource, status, overdue, now_ms)
     times = zip(SCHEDULE_FIELDS, times_of(stored), strict=True)
     return {k: v for k, v in status.items() if k not in SCHEDULE_FIELDS} | {k: v for k, v in times if v != ""}
+
+
+def during_outage(resource: model.Resource, status: dict[str, Any], now_ms: int) -> dict[str, Any]:
+    """Return a scheduler's status while its broker cannot report on the runs."""
+    if has_handlers(resource):
+        status = _with_health(resource, status, run_health.BROKER_DOWN, now_ms)
+    overdue_ms = conditions.parse_ms(status.get("overdueTime"))
+    if overdue_ms is not None and overdue_ms <= now_ms and not resource.spec.get("suspend"):
+        status = with_condition(resource, status, run_health.overdue(overdue_ms, is_overdue=True), now_ms)
+    return status
+
+
+def has_handlers(resource: model.Resource) -> bool:
+    """Return whether a JobScheduler or FlowTemplate contains a pod or an HTTP request."""
+    return any(inline.handlers(resource.key.kind, resource.key.name, resource.spec))
+
+
+def _with_health(
+    resource: model.Resource, status: dict[str, Any], health: DesiredCondition, now_ms: int
+) -> dict[str, Any]:
+    status = {name: value for name, value in status.items() if name != "problem"}
+    if health.reason not in (Reason.RUN_SUCCEEDED, Reason.NO_RESULT):
+        status["problem"] = " ".join(health.message.split())[: run_health.MAX_PROBLEM]
+    return with_condition(resource, status, health, now_ms)
 
 
 def with_condition(
@@ -253,7 +283,9 @@ def with_condition(
 def _shape(resource: model.Resource) -> dict[str, Any]:
     spec = model.parse(resource.spec, TemplateSpec)
     if spec.steps:
-        return {"nodeCount": len(spec.steps), "queues": sorted({step.job.queue for step in spec.steps if step.job})}
+        own_queue, _ = inline.step_target(resource.key.name, "")
+        queues = {step.job.queue or own_queue for step in spec.steps if step.job}
+        return {"nodeCount": len(spec.steps), "queues": sorted(queues)}
     return {
         "nodeCount": len(spec.nodes),
         "depth": definitions.tree_height(spec.nodes),

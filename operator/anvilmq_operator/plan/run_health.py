@@ -11,7 +11,11 @@ from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_proto.v1 import types_pb2
 
-FIELDS: Final = ("lastResult", "lastSuccessfulTime", "consecutiveFailures")
+FIELDS: Final = ("lastResult", "lastSuccessfulTime", "consecutiveFailures", "overdueTime")
+MAX_PROBLEM: Final = 200
+BROKER_DOWN: Final = DesiredCondition(
+    Condition.RUNS_HEALTHY, Status.UNKNOWN, Reason.BROKER_NOT_READY, "no run can start while the Broker is not ready"
+)
 _RESULTS: Final = {
     types_pb2.JOB_STATE_COMPLETED: "Succeeded",
     types_pb2.JOB_STATE_FAILED: "Failed",
@@ -24,18 +28,31 @@ def values(health: types_pb2.RunHealth | None) -> tuple[Any, ...]:
     if health is None:
         return ("",) * len(FIELDS)
     succeeded = conditions.rfc3339(health.last_success_at_ms) if health.last_success_at_ms else ""
-    return _RESULTS.get(health.last_result, ""), succeeded, health.consecutive_failures
+    overdue_at = conditions.rfc3339(health.overdue_at_ms) if health.overdue_at_ms else ""
+    return _RESULTS.get(health.last_result, ""), succeeded, health.consecutive_failures, overdue_at
+
+
+def overdue(at_ms: int, *, is_overdue: bool) -> DesiredCondition:
+    """Build the Overdue condition."""
+    if not is_overdue:
+        return DesiredCondition(Condition.OVERDUE, Status.FALSE, Reason.ON_TIME)
+    message = f"a run should have succeeded by {conditions.rfc3339(at_ms)}"
+    return DesiredCondition(Condition.OVERDUE, Status.TRUE, Reason.OVERDUE, message)
 
 
 def condition(health: types_pb2.RunHealth, blocker: Verdict | None) -> DesiredCondition:
     """Build the RunsHealthy condition."""
     detail = f": {health.last_message}" if health.last_message else ""
-    if health.unserved_queue:
-        blocker = blockers.no_worker(health.unserved_queue)
+    if health.blocked.reason:
+        blocker = blockers.reported(health.blocked)
+    elif health.unserved_queue:
+        blocker = blocker or blockers.no_worker(health.unserved_queue)
     if blocker is not None:
         outcome = Status.FALSE, blocker.reason, blocker.message
     elif health.last_result == types_pb2.JOB_STATE_FAILED:
         outcome = Status.FALSE, Reason.RUN_FAILED, f"the last run failed{detail}"
+    elif health.overdue:
+        outcome = Status.FALSE, Reason.OVERDUE, overdue(health.overdue_at_ms, is_overdue=True).message
     elif health.last_result == types_pb2.JOB_STATE_CANCELLED:
         outcome = Status.FALSE, Reason.RUN_CANCELLED, f"the last run was cancelled{detail}"
     elif health.last_result == types_pb2.JOB_STATE_COMPLETED:

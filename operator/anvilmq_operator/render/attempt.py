@@ -22,6 +22,13 @@ TTL: Final = f"{model.GROUP}/ttl-seconds"
 """Label that holds the TTL to set once the outcome has been reported."""
 REPORTED: Final = f"{model.GROUP}/reported"
 """Label of a finished Job whose outcome the broker no longer needs."""
+REPLACEMENT: Final = f"{model.GROUP}/replacement"
+"""Label that counts the disrupted Jobs that this one follows in the same attempt."""
+HANDLER_HASH: Final = f"{model.GROUP}/handler-hash"
+KEEP: Final = f"{model.GROUP}/keep"
+"""Label with the numbers of succeeded and failed Jobs to keep, such as 3-1. The TTL label is then optional."""
+OUTCOME: Final = f"{model.GROUP}/outcome"
+"""Label of a reported Job that counts toward those numbers."""
 JOB_NAME: Final = "batch.kubernetes.io/job-name"
 """Label that Kubernetes puts on a Job's pods."""
 MAX_PAYLOAD_BYTES: Final = 128 << 10
@@ -49,11 +56,17 @@ class AttemptId(msgspec.Struct, frozen=True):
         """Read the identity from a Job's labels. Raises KeyError or ValueError if they have been changed."""
         return cls(labels[JOB_ID], int(labels[ATTEMPT]), int(labels[STARTS_BEFORE_RETRY]))
 
-    def job_name(self, handler: str) -> str:
+    def job_name(self, handler: str, replacement: int = 0) -> str:
         """Return the name of the Kubernetes Job, which can have at most 63 characters."""
-        prefix = re.sub(r"[^a-z0-9]+", "-", handler.lower())[:20].strip("-") or "job"
         retry = f"-r{self.starts_before_retry}" if self.starts_before_retry else ""
-        return f"{prefix}-{self.job_id.lower()}-{self.number}{retry}"
+        suffix = f"-{self.job_id.lower()}-{self.number}{retry}" + (f"-d{replacement}" if replacement else "")
+        prefix = re.sub(r"[^a-z0-9]+", "-", handler.lower())[: min(20, 63 - len(suffix))].strip("-") or "job"
+        return prefix + suffix
+
+    @property
+    def labels(self) -> dict[str, str]:
+        """The labels that `of` reads."""
+        return {JOB_ID: self.job_id, ATTEMPT: str(self.number), STARTS_BEFORE_RETRY: str(self.starts_before_retry)}
 
 
 class _EnvVar(msgspec.Struct):
@@ -102,6 +115,13 @@ def relations(job_id: str, queue: str, group_id: str | None, scheduler: str | No
     return labels
 
 
+def readable_labels(handler: str, queue: str, scheduler: str | None) -> dict[str, str]:
+    """Return labels for people and other tools. Characters that a label cannot hold become dashes."""
+    names = {"handler": handler, "queue": queue, "scheduler": scheduler or ""}
+    values = {key: re.sub(r"[^A-Za-z0-9_.-]", "-", name)[:63].strip("_.-") for key, name in names.items()}
+    return {f"{model.GROUP}/{key}": value for key, value in values.items() if value}
+
+
 def job(
     pool: Pool,
     handler: Handler,
@@ -111,6 +131,7 @@ def job(
     variables: Mapping[str, str],
     payload: bytes,
     timeout_s: int | None,
+    replacement: int = 0,
 ) -> dict[str, Any]:
     """Render the Job. It has no TTL yet, so that it cannot vanish and run again.
 
@@ -125,27 +146,25 @@ def job(
         written = [_substituted(item, text) for item in container.get("env") or ()]
         # These come first, so that the template's variables can refer to them.
         container["env"] = pod.env({name: _escape(value) for name, value in own.items()}) + written
-    template["metadata"]["labels"] |= {
-        **labels,
-        ATTEMPT: str(attempt.number),
-        STARTS_BEFORE_RETRY: str(attempt.starts_before_retry),
-    }
-    spec = {
-        "backoffLimit": 0,
-        # This also makes Kubernetes wait for an evicted pod to terminate before it starts the replacement.
-        "podFailurePolicy": {
-            "rules": [{"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]}]
-        },
-        **({"activeDeadlineSeconds": timeout_s} if timeout_s else {}),
-        "template": template,
-    }
+    template["metadata"]["labels"] |= {**labels, **attempt.labels}
+    # Without a podFailurePolicy, a pod that is being deleted fails its Job whatever its exit code. The runner then
+    # decides whether to replace it.
+    spec = {"backoffLimit": 0, **({"activeDeadlineSeconds": timeout_s} if timeout_s else {}), "template": template}
+    owner = pool_owner(pool.name, pool.uid) | (msgspec.structs.asdict(handler.owner) if handler.owner else {})
     metadata = {
-        "name": attempt.job_name(handler.name),
+        "name": attempt.job_name(handler.name, replacement),
         "namespace": pool.namespace,
-        "labels": template["metadata"]["labels"] | {TTL: str(handler.ttl_seconds_after_finished)},
-        "ownerReferences": [pool_owner(pool.name, pool.uid)],
+        "labels": template["metadata"]["labels"] | _retention_labels(pool, handler) | {REPLACEMENT: str(replacement)},
+        "ownerReferences": [owner],
     }
     return {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}
+
+
+def _retention_labels(pool: Pool, handler: Handler) -> dict[str, str]:
+    if (history := handler.pod_history) is None:
+        return {TTL: str(handler.ttl_seconds_after_finished)}
+    labels = {KEEP: f"{history.succeeded}-{history.failed}", HANDLER_HASH: pod.fingerprint([pool.name, handler.name])}
+    return labels if history.ttl_seconds is None else labels | {TTL: str(history.ttl_seconds)}
 
 
 def sample_pod(pool: Pool, handler: Handler) -> dict[str, Any]:

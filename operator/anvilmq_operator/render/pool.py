@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq_operator import model
-from anvilmq_operator.pools import POOL_LABEL, Pool, PoolSpec, RunnerConfig
+from anvilmq_operator.pools import POOL_LABEL, Handler, Pool, PoolSpec, RunnerConfig
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import pod
 
@@ -42,6 +42,7 @@ class Environment(msgspec.Struct, frozen=True):
     runner_image_pull_policy: str
     role_kind: str
     defaults: model.BrokerDefaults
+    runner: model.RunnerDefaults = model.RunnerDefaults()
 
 
 def object_name(pool: str) -> str:
@@ -167,6 +168,14 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
         "volumes": volumes,
         **({"imagePullSecrets": [{"name": item.name} for item in pull_secrets]} if pull_secrets else {}),
     }
+    if spec.handlers:
+        runner = environment.runner
+        placement = {
+            "nodeSelector": runner.node_selector,
+            "tolerations": runner.tolerations,
+            "priorityClassName": runner.priority_class_name,
+        }
+        result |= {key: value for key, value in placement.items() if value}
     return {"metadata": metadata, "spec": result}
 
 
@@ -194,7 +203,7 @@ def _runner(spec: PoolSpec, environment: Environment) -> dict[str, Any]:
         "image": environment.runner_image,
         "imagePullPolicy": policy if policy == "Never" else spec.image_pull_policy or policy,
         "command": ["python3", "-m", "anvilmq_operator.runner"],
-        "resources": _RUNNER_RESOURCES if spec.resources is None else spec.resources,
+        "resources": (environment.runner.resources or _RUNNER_RESOURCES) if spec.resources is None else spec.resources,
     }
 
 
@@ -209,7 +218,12 @@ def _probes() -> dict[str, Any]:
 
 
 def _runner_config(pool: Pool, spec: PoolSpec) -> str:
-    config = RunnerConfig(pool, spec.queues, spec.concurrency, spec.handlers).encode()
+    # The runner reads a managed pod handler from the pool for each attempt, so editing one does not replace the runner.
+    handlers = tuple(
+        Handler(item.name, pod={}, queues=item.queues, owner=item.owner) if item.owner and item.pod else item
+        for item in spec.handlers
+    )
+    config = RunnerConfig(pool, spec.queues, spec.concurrency, handlers).encode()
     if len(config) > _MAX_CONFIG_BYTES:
         raise model.Malformed("spec.handlers: the handlers are too large for one pool; split them into several pools")
     return config
@@ -217,9 +231,11 @@ def _runner_config(pool: Pool, spec: PoolSpec) -> str:
 
 def _runner_volumes(spec: PoolSpec) -> list[dict[str, Any]]:
     secrets = {item.http.headers_from.secret_name for item in spec.handlers if item.http and item.http.headers_from}
+    # One resource's missing Secret must not stop the runner that the others share.
+    optional = {"optional": True} if any(item.owner for item in spec.handlers) else {}
     return [
         pod.annotation_volume("runner", _CONFIG, "config"),
-        *({"name": _headers_volume(secret), "secret": {"secretName": secret}} for secret in sorted(secrets)),
+        *({"name": _headers_volume(name), "secret": {"secretName": name, **optional}} for name in sorted(secrets)),
     ]
 
 

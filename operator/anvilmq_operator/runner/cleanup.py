@@ -1,25 +1,26 @@
-"""Deletes the Jobs of attempts that have ended, and gives finished Jobs their TTL."""
+"""Deletes the Jobs of attempts that have ended, and limits how long finished Jobs are kept."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final
 
 import structlog
 
 from anvilmq import Anvil, errors
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan import attempts
-from anvilmq_operator.pools import POOL_LABEL
+from anvilmq_operator.plan import attempts, pods
+from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.render import attempt as render
 from anvilmq_operator.render.attempt import AttemptId
-from anvilmq_operator.runner.cluster import RETRY_S, Cluster, wait_for
-from anvilmq_proto.v1 import job_service_pb2, types_pb2
+from anvilmq_operator.runner.cluster import Cluster, wait_for
+from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, types_pb2
 
 SWEEP_S: Final = 10.0
 _SETTLE_S: Final = 0.5
 """Time for the broker to record an outcome before a sweep looks at it. A sweep that is too early has no effect."""
+_UNREPORTED: Final = f"!{render.REPORTED}"
 
 _log = structlog.get_logger("anvilmq.runner")
 
@@ -45,7 +46,7 @@ class Cleaner:
         """Sweep until cancelled."""
         while True:
             try:
-                for metadata in await self._cluster.unreported_jobs(POOL_LABEL, self._cluster.pool.name):
+                for metadata in await self._cluster.jobs(self._cluster.own_selector, _UNREPORTED):
                     if metadata["name"] not in self.held:
                         await self._sweep(metadata)
             except (KubeError, errors.AnvilError) as error:
@@ -59,52 +60,87 @@ class Cleaner:
         except KubeError as error:
             _log.warning("sweep_failed", kubernetes_job=metadata["name"], error=str(error))
 
-    async def wait_for_predecessors(self, labels: Mapping[str, str], on_wait: Callable[[str], None]) -> None:
-        """Wait until no Job with one of these labels is still running for an attempt that has ended.
+    async def predecessors(self, labels: Mapping[str, str], scheduler: str | None) -> list[Live]:
+        """Stop the ended attempts that have one of these labels, and return their unfinished pods.
 
-        The broker starts a retry, the next job in a group or a replacing run without waiting for the previous pod.
+        The broker starts a retry, the next job in a group or a replacing run without waiting for the previous pod. This
+        looks at pods, because they can outlive a Job or a pool that someone has deleted.
         """
+        found: list[Live] = []
         for label, value in labels.items():
-            for metadata in await self._cluster.unreported_jobs(label, value):
-                with self._cluster.changes(metadata["name"]) as changed:
-                    while await self._clean_up(metadata):
-                        on_wait(f"waiting for the pod of {metadata['name']} to terminate")
-                        await wait_for(changed, RETRY_S)
+            jobs = await self._cluster.jobs(f"{label}={value}", _UNREPORTED)
+            if any([await self._clean_up(metadata) for metadata in jobs]):
+                # The Job controller may have been creating a pod.
+                await asyncio.sleep(_SETTLE_S)
+            unfinished = [pod for pod in await self._cluster.pods(label, value) if not attempts.is_finished(pod)]
+            if unfinished and label == render.SCHEDULER_HASH and await self._allows_overlap(scheduler or ""):
+                continue
+            found += [
+                pod
+                for pod in unfinished
+                if label == render.JOB_ID or pods.is_deleting(pod) or await self._has_ended(pod["metadata"])
+            ]
+        return found
 
-    async def fetch(self, job_id: str) -> types_pb2.Job:
-        """Return the broker's view of a job, without its payload. Raises AnvilError."""
-        request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_BASIC)
+    async def fetch(self, job_id: str, view: types_pb2.JobView = types_pb2.JOB_VIEW_BASIC) -> types_pb2.Job:
+        """Return the broker's view of a job. Raises AnvilError."""
+        request = job_service_pb2.GetJobRequest(job_id=job_id, view=view)
         return (await self._app.client.call(job_service_pb2.GetJobResponse, request)).job
 
-    async def _clean_up(self, metadata: Mapping[str, Any]) -> bool:
-        """Clean up a Job if its attempt has ended. Return whether it may still have a running pod that must stop."""
-        kube, namespace, name = self._cluster.kube, self._cluster.pool.namespace, metadata["name"]
+    async def _allows_overlap(self, name: str) -> bool:
+        request = scheduler_service_pb2.GetSchedulerRequest(name=name)
         try:
-            attempt, ttl_s = AttemptId.of(metadata["labels"]), int(metadata["labels"][render.TTL])
+            response = await self._app.client.call(scheduler_service_pb2.GetSchedulerResponse, request)
+        except (errors.NotFound, errors.PermissionDenied):
+            return False
+        allowing = (scheduler_service_pb2.CONCURRENCY_POLICY_ALLOW, scheduler_service_pb2.CONCURRENCY_POLICY_COALESCE)
+        return response.scheduler.spec.concurrency_policy in allowing
+
+    async def _has_ended(self, metadata: Mapping[str, Any]) -> bool:
+        """Return whether the broker no longer needs the attempt that a Job or pod belongs to."""
+        try:
+            attempt = AttemptId.of(metadata["labels"])
         except (KeyError, ValueError):
-            return False  # Someone has copied or relabelled the Job, so it is theirs.
+            return False  # Someone has copied or relabelled the object, so it is theirs.
         try:
-            if attempts.is_current(attempt, await self.fetch(attempt.job_id)):
-                return False
+            return not attempts.is_current(attempt, await self.fetch(attempt.job_id))
         except (errors.NotFound, errors.InvalidArgument):
-            pass
+            return True
         except errors.PermissionDenied as error:
             # A scheduled flow can span pools whose tokens cover different queues.
-            _log.warning("job_not_readable", kubernetes_job=name, error=str(error))
+            _log.warning("job_not_readable", kubernetes_job=metadata["name"], error=str(error))
+            return False
+
+    async def _clean_up(self, metadata: Mapping[str, Any]) -> bool:
+        """Clean up a Job if its attempt has ended. Return whether this deleted a Job that had not finished."""
+        name, labels = metadata["name"], metadata["labels"]
+        if not (labels.keys() & {render.TTL, render.KEEP} and await self._has_ended(metadata)):
             return False
         job = await self._cluster.find_job(name)
-        if job is None:
+        if job is None or pods.is_deleting(job):
             return False
-        if attempts.ending(job) is not None:
-            patch = {"metadata": {"labels": {render.REPORTED: "true"}}, "spec": {"ttlSecondsAfterFinished": ttl_s}}
-            try:
-                await kube.patch("Job", namespace, name, patch)
-            except KubeError as error:
-                if not error.is_not_found:
-                    raise
+        if (condition := attempts.ending(job)) is not None:
+            await self._retire(metadata, has_succeeded=condition["type"] == "Complete")
             return False
-        if "deletionTimestamp" not in job["metadata"]:
-            _log.info("attempt_stopped", job_id=attempt.job_id, kubernetes_job=name)
-            # Foreground deletion keeps the Job visible until its pods are gone, so that successors can wait for it.
-            await kube.delete("Job", namespace, name, job["metadata"]["uid"], foreground=True)
+        _log.info("attempt_stopped", job_id=labels[render.JOB_ID], kubernetes_job=name)
+        await self._cluster.delete_job(job["metadata"])
         return True
+
+    async def _retire(self, metadata: Mapping[str, Any], *, has_succeeded: bool) -> None:
+        """Mark a finished Job as reported, start its TTL, and delete the Jobs that exceed its handler's history."""
+        labels, outcome = metadata["labels"], "succeeded" if has_succeeded else "failed"
+        patch: dict[str, Any] = {"metadata": {"labels": {render.REPORTED: "true", render.OUTCOME: outcome}}}
+        if labels.get(render.TTL, "").isdecimal():
+            patch["spec"] = {"ttlSecondsAfterFinished": int(labels[render.TTL])}
+        try:
+            await self._cluster.kube.patch("Job", self._cluster.pool.namespace, metadata["name"], patch)
+        except KubeError as error:
+            if not error.is_not_found:
+                raise
+        succeeded, _, failed = labels.get(render.KEEP, "").partition("-")
+        if (limit := succeeded if has_succeeded else failed).isdecimal():
+            selector = f"{render.HANDLER_HASH}={labels.get(render.HANDLER_HASH)},{render.OUTCOME}={outcome}"
+            kept = await self._cluster.jobs(selector)
+            kept.sort(key=lambda item: (item["creationTimestamp"], item["name"]), reverse=True)
+            for item in kept[int(limit) :]:
+                await self._cluster.delete_job(item)

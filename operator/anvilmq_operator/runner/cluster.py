@@ -12,10 +12,11 @@ import aiohttp
 import structlog
 
 from anvilmq import errors
+from anvilmq_operator import model
 from anvilmq_operator.clients import credentials
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.pools import POOL_LABEL, Pool
+from anvilmq_operator.pools import MANAGED_POOL, POOL_LABEL, Handler, Pool, PoolSpec
 from anvilmq_operator.render import attempt
 from anvilmq_operator.settings import Access
 
@@ -29,17 +30,18 @@ _WATCHED: Final = {"jobs": "/apis/batch/v1", "pods": "/api/v1"}
 _log = structlog.get_logger("anvilmq.runner")
 
 
-async def patiently(call: Callable[[], Awaitable[T]], on_error: Callable[[str], None]) -> T:
-    """Repeat a request for as long as the API server or the broker is unavailable. Other errors are raised."""
+async def patiently(call: Callable[[], Awaitable[T]], on_error: Callable[[str, str], None]) -> T:
+    """Repeat a request until the API server or the broker responds. `on_error` receives a reason and a message.
+
+    No status is final, because an API server that is starting responds with 403 until it has loaded its RBAC rules.
+    """
     while True:
         try:
             return await call()
         except KubeError as error:
-            if not error.is_transient:
-                raise
-            on_error(f"waiting for the Kubernetes API: {error}")
+            on_error("KubernetesUnavailable", f"waiting for the Kubernetes API: {error}")
         except (errors.Unavailable, errors.DeadlineExceeded, errors.ResourceExhausted) as error:
-            on_error(f"waiting for the broker: {error}")
+            on_error("BrokerUnavailable", f"waiting for the broker: {error}")
         await asyncio.sleep(RETRY_S)
 
 
@@ -60,8 +62,13 @@ class Cluster:
     def __init__(self, pool: Pool, access: Access, kube: Kube) -> None:
         self.pool = pool
         self.kube = kube
+        # The managed runner also looks after the Jobs of a pool whose queues it has taken over.
+        self.own_selector = POOL_LABEL if pool.name == MANAGED_POOL else f"{POOL_LABEL}={pool.name}"
         self._configuration = credentials.load(access)
         self._changed: dict[str, list[asyncio.Event]] = {}
+        self._handlers: dict[str, Handler] = {}
+        self._pool_read_at = 0.0
+        self._reading_pool = asyncio.Lock()
         self._session = aiohttp.ClientSession(
             self._configuration.host,
             connector=aiohttp.TCPConnector(limit=0, ssl=credentials.stream_context(self._configuration)),
@@ -95,17 +102,39 @@ class Cluster:
         """Return a Job, or None if it does not exist. Raises KubeError."""
         return await self.kube.find("Job", self.pool.namespace, name)
 
-    async def unreported_jobs(self, label: str, value: str) -> list[dict[str, Any]]:
-        """Return the metadata of the Jobs with a label that are running or not yet cleaned up. Raises KubeError."""
-        selector = f"{label}={value},{attempt.ATTEMPT},!{attempt.REPORTED}"
+    async def delete_job(self, metadata: Mapping[str, Any]) -> None:
+        """Delete a Job and its pods. Raises KubeError."""
+        await self.kube.delete("Job", self.pool.namespace, metadata["name"], metadata["uid"], foreground=True)
+
+    async def jobs(self, *selectors: str) -> list[dict[str, Any]]:
+        """Return the metadata of the attempts' Jobs that match all label selectors. Raises KubeError."""
+        selector = ",".join((attempt.ATTEMPT, *selectors))
         listing = self.kube.list("Job", self.pool.namespace, metadata_only=True, label_selector=selector)
-        fields = ("name", "uid", "labels", "deletionTimestamp")
+        fields = ("name", "uid", "labels", "creationTimestamp")
         return [{name: item["metadata"].get(name) for name in fields} async for item in listing]
 
-    async def pods_of(self, job_name: str) -> list[dict[str, Any]]:
-        """Return a Job's pods, oldest first. Raises KubeError."""
-        listing = self.kube.list("Pod", self.pool.namespace, label_selector=f"{attempt.JOB_NAME}={job_name}")
+    async def pods(self, label: str, value: str) -> list[dict[str, Any]]:
+        """Return the pods with a label, oldest first. Raises KubeError."""
+        listing = self.kube.list("Pod", self.pool.namespace, label_selector=f"{label}={value}")
         return sorted([pod async for pod in listing], key=lambda pod: pod["metadata"]["creationTimestamp"])
+
+    async def current(self, handler: Handler) -> Handler | None:
+        """Return the latest version of a handler, or None if it has been removed. Raises KubeError.
+
+        The managed pool's pod templates are read for each attempt, so that an edit applies at once and restarts nothing.
+        """
+        if handler.owner is None:
+            return handler
+        clock = asyncio.get_running_loop().time
+        asked_at = clock()
+        async with self._reading_pool:
+            # Attempts that start together share one request.
+            if self._pool_read_at < asked_at:
+                started_at = clock()
+                live = await self.kube.find(model.WORKER_POOL, self.pool.namespace, self.pool.name)
+                handlers = model.parse(live["spec"], PoolSpec).handlers if live else ()
+                self._handlers, self._pool_read_at = {item.name: item for item in handlers}, started_at
+        return self._handlers.get(handler.name)
 
     def read_log(self, pod: str, query: Mapping[str, str]) -> contextlib.AbstractAsyncContextManager[Any]:
         """Open a container's log. Raises aiohttp.ClientError or TimeoutError."""
@@ -120,7 +149,7 @@ class Cluster:
         query = {
             "watch": "true",
             "timeoutSeconds": str(_WATCH_S),
-            "labelSelector": f"{POOL_LABEL}={self.pool.name},{attempt.ATTEMPT}",
+            "labelSelector": f"{self.own_selector},{attempt.ATTEMPT}",
         }
         while True:
             try:

@@ -9,13 +9,12 @@ from typing import Any, Final
 import aiohttp
 
 from anvilmq.context import MAX_LINE_BYTES, Job
-from anvilmq.runner.output import MAX_LINES, LineSplitter, LogWriter
-from anvilmq.tooling.pod_progress import POD_KEY
+from anvilmq.runner.output import LineSplitter, LogWriter
 from anvilmq_operator.plan import attempts
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner.cluster import RETRY_S, Cluster
+from anvilmq_operator.runner.notes import Notes
 
-_POSITIONS_KEY: Final = "logPositions"
 _LINE: Final = re.compile(rb"(\d{4}-[\d-]+T[\d:]+\.\d{9}(?:Z|[+-][\d:]+)) (.*)", re.DOTALL)
 """The kubelet's timestamps have a fixed width, so they can be compared as text."""
 _FINAL_TRIES: Final = 3
@@ -28,20 +27,20 @@ class PodLog:
     together with those lines, so a runner that adopts the pod continues where the previous one stopped.
     """
 
-    def __init__(self, cluster: Cluster, job: Job, pod: Live) -> None:
+    def __init__(self, cluster: Cluster, job: Job, notes: Notes, pod: Live) -> None:
         self.name: str = pod["metadata"]["name"]
-        self.writer = LogWriter(job, self._save_progress)
+        self.writer = LogWriter(job, notes.save)
         self._cluster = cluster
         self._job = job
         self._pod = pod
         self._updated = asyncio.Event()
         self._is_over = False
-        earlier = job.last_progress
-        is_adopted = isinstance(earlier, dict) and earlier.get(POD_KEY) == self.name
-        self._positions: dict[str, str] = dict(earlier.get(_POSITIONS_KEY, {})) if is_adopted else {}
+        is_adopted = notes.progress.pod == self.name
+        self._positions = notes.progress.log_positions if is_adopted else {}
         self._has_prefix = len(pod["spec"]["containers"]) + len(pod["spec"].get("initContainers", ())) > 1
         job.log(f"{'resuming' if is_adopted else 'running in'} pod {self.name}")
-        self._save_progress()
+        notes.progress.pod, notes.progress.log_positions = self.name, self._positions
+        notes.save()
 
     def update(self, pod: Live | None) -> None:
         """Record the pod's latest state. None means that it has been deleted or replaced."""
@@ -63,9 +62,6 @@ class PodLog:
         finally:
             self.writer.flush()
 
-    def _save_progress(self) -> None:
-        self._job.progress({POD_KEY: self.name, _POSITIONS_KEY: self._positions})
-
     async def _follow(self, container: str, *, restarts: bool = False) -> None:
         failures = 0
         while True:
@@ -86,7 +82,7 @@ class PodLog:
 
     async def _read(self, container: str, *, follow: bool) -> str:
         """Copy the lines that are new, and return an error message if that fails."""
-        query: dict[str, Any] = {"container": container, "timestamps": "true", "tailLines": str(MAX_LINES)}
+        query: dict[str, Any] = {"container": container, "timestamps": "true"}
         copied = self._positions.get(container, "").encode()
         if copied:
             query["sinceTime"] = copied.decode()
@@ -110,6 +106,8 @@ class PodLog:
                     write(splitter.feed(chunk))
         except aiohttp.ClientResponseError as error:
             return "" if error.status == 404 else f"{error.status} {error.message}"
+        except aiohttp.SocketTimeoutError:
+            return ""  # The container has been quiet for longer than the read timeout.
         except (aiohttp.ClientError, TimeoutError) as error:
             return str(error) or type(error).__name__
         write(splitter.finish())

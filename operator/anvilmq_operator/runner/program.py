@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from anvilmq import Anvil, Worker, errors
 from anvilmq.outcomes import HandlerFailed
 from anvilmq.runner.request import HttpHandler, check_header
+from anvilmq.worker import MAX_QUEUES, Pool
 from anvilmq_operator import telemetry
 from anvilmq_operator.pools import Http, RunnerConfig
 from anvilmq_operator.render import pool
@@ -58,23 +59,32 @@ async def running(
             pods = await stack.enter_async_context(pod_runner.started(config.pool, access, app))
         for handler in config.handlers:
             timeout_s = handler.attempt_timeout_seconds
+            queue, *extra_queues = handler.queues or config.queues
             define = app.job(
-                queue=config.queues[0],
-                extra_queues=config.queues[1:],
+                queue=queue,
+                extra_queues=extra_queues,
                 name=handler.name,
                 max_attempts=handler.max_attempts,
                 attempt_timeout=timedelta(seconds=timeout_s) if timeout_s else None,
             )
             if handler.http is not None:
-                sender = HttpHandler(handler.http.url, _header_source(handler.http))
+                sender = HttpHandler(
+                    handler.http.url,
+                    _header_source(handler.http, is_optional=handler.owner is not None),
+                    hold=lambda name, duration: app.queue(name).rate_limit_for(duration),
+                    method=handler.http.method,
+                    retry_statuses=handler.http.retry_statuses,
+                )
                 stack.push_async_callback(sender.close)
                 define(sender.run)
             elif pods is not None:
                 define(pods.handler_for(handler))
         worker = Worker(
             app,
-            queues=config.queues,
-            concurrency=config.concurrency,
+            pools=[
+                Pool(config.queues[first : first + MAX_QUEUES], config.concurrency)
+                for first in range(0, len(config.queues), MAX_QUEUES)
+            ],
             prefetch=0,
             name=config.pool.worker_name,
             http=address,
@@ -103,14 +113,17 @@ async def _shut_down(worker: Worker, pods: PodRunner | None, stopping: asyncio.E
         pods.hand_over()
 
 
-def _header_source(request: Http) -> Callable[[], Mapping[str, str]]:
+def _header_source(request: Http, *, is_optional: bool) -> Callable[[], Mapping[str, str]]:
     def read() -> dict[str, str]:
         headers = dict(request.headers)
         try:
             if request.headers_from is not None:
                 # Names that start with two dots belong to the kubelet.
                 paths = Path(pool.headers_directory(request.headers_from.secret_name)).iterdir()
-                headers |= {path.name: path.read_text("utf-8").strip() for path in paths if path.name[:2] != ".."}
+                secret = {path.name: path.read_text("utf-8").strip() for path in paths if path.name[:2] != ".."}
+                if is_optional and not secret:
+                    raise ValueError(f"Secret {request.headers_from.secret_name} does not exist or is empty")
+                headers |= secret
             for name, value in headers.items():
                 check_header(name, value)
         except (OSError, ValueError) as error:

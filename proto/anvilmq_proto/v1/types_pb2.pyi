@@ -776,7 +776,7 @@ class JobLogLine(_message.Message):
     def __init__(self, at_ms: _Optional[int] = ..., level: _Optional[str] = ..., line: _Optional[str] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class RunHealth(_message.Message):
-    __slots__ = ("last_result", "last_message", "last_success_at_ms", "consecutive_failures", "unserved_queue", "blocked", "overdue_at_ms")
+    __slots__ = ("last_result", "last_message", "last_success_at_ms", "consecutive_failures", "unserved_queue", "blocked", "overdue_at_ms", "overdue")
     LAST_RESULT_FIELD_NUMBER: _ClassVar[int]
     LAST_MESSAGE_FIELD_NUMBER: _ClassVar[int]
     LAST_SUCCESS_AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -784,6 +784,7 @@ class RunHealth(_message.Message):
     UNSERVED_QUEUE_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_FIELD_NUMBER: _ClassVar[int]
     OVERDUE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    OVERDUE_FIELD_NUMBER: _ClassVar[int]
     last_result: JobState
     last_message: str
     last_success_at_ms: int
@@ -791,4 +792,5 @@ class RunHealth(_message.Message):
     unserved_queue: str
     blocked: Blocked
     overdue_at_ms: int
-    def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ..., overdue_at_ms: _Optional[int] = ...) -> None: ...
+    overdue: bool
+    def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ..., overdue_at_ms: _Optional[int] = ..., overdue: bool = ...) -> None: ...

@@ -471,7 +471,7 @@ class Session:
 
     def _put_blocked(self, attempt: Attempt, blocked: types.Blocked) -> None:
         if "blocked_jobs" in self.features and self._is_running(attempt):
-            self._outbox.report_blocked(attempt.job_id, attempt.token, blocked)
+            self._buffer.report_blocked(attempt.job_id, attempt.token, blocked)
 
     def _put_log(self, attempt: Attempt, line: types.JobLogLine) -> None:
         if self._is_running(attempt):

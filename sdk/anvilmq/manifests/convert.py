@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from anvilmq.manifests import specs
+from anvilmq.manifests import inline, specs
 from anvilmq.manifests.specs import ManifestError
 from anvilmq_proto.v1 import flow_template_service_pb2, queue_service_pb2, scheduler_service_pb2, types_pb2
 
@@ -26,20 +26,42 @@ def scheduler(name: str, spec: specs.SchedulerSpec, encode: JsonEncoder) -> sche
     Raises:
         ManifestError: The start or end time is not a valid timestamp.
     """
+    job = spec.job_template and inline.resolve(spec.job_template, inline.scheduler_queue(name), name, "jobTemplate")
+    has_handler = job is not None and job.has_handler
+    if spec.history and not has_handler:
+        raise ManifestError("history: needs a jobTemplate with a pod or http; set the retention of the Queue instead")
+    waiting_runs = spec.waiting_runs or ("Latest" if has_handler and spec.catch_up_policy != "All" else "All")
     message = scheduler_service_pb2.SchedulerSpec(
         schedule=_schedule(spec),
-        job=_job(spec.job_template, encode) if spec.job_template else None,
+        job=_job(job, encode) if job else None,
+        overdue_after_ms=_ms(spec.overdue_after_seconds),
+        latest_waits=waiting_runs == "Latest",
         concurrency_policy=_enum_name("CONCURRENCY_POLICY", spec.concurrency_policy),
         catch_up=_enum_name("CATCH_UP_POLICY", spec.catch_up_policy),
         max_catch_up_runs=spec.max_catch_up_runs,
         starting_deadline_ms=_ms(spec.starting_deadline_seconds),
     )
+    if job is not None and has_handler:
+        _apply_run_limits(message, job, spec.history or specs.History())
     if spec.suspend is not None:
         message.suspended = spec.suspend
     if spec.flow:
         message.flow.template = spec.flow.template_ref.name
         message.flow.parameters_json = encode(spec.flow.params).decode()
     return scheduler_service_pb2.Scheduler(name=name, spec=message)
+
+
+def _apply_run_limits(
+    message: scheduler_service_pb2.SchedulerSpec, job: specs.JobTemplate, history: specs.History
+) -> None:
+    """Keep the runs of a scheduler's own handler by count, and let its deadline limit each attempt too."""
+    policy = message.job.policy
+    policy.keep_completed, policy.keep_failed = history.completed, history.failed
+    if job.ttl_seconds_after_finished is None:
+        policy.retain_completed_ms = policy.retain_failed_ms = -1
+    if job.active_deadline_seconds and job.attempt_timeout_seconds is None:
+        # The runner enforces the deadline first. This tells the broker how long a run can take before it is overdue.
+        policy.attempt_timeout_ms = (job.active_deadline_seconds + 60) * 1_000
 
 
 def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_template_service_pb2.FlowTemplate:
@@ -56,9 +78,13 @@ def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_t
         name=name, parameters=[_parameter(param, encode) for param in spec.params]
     )
     if spec.steps:
-        message.root.graph.CopyFrom(types_pb2.Graph(name=name, steps=[_step(step, encode) for step in spec.steps]))
+        steps = [_step(_with_target(name, step, index), encode) for index, step in enumerate(spec.steps)]
+        message.root.graph.CopyFrom(types_pb2.Graph(name=name, steps=steps))
     by_name: dict[str, types_pb2.FlowNode] = {}
     for index, node in enumerate(spec.nodes):
+        if node.job.has_handler:
+            raise ManifestError(f"nodes[{index}].job: only steps can have a pod or http; set queue and name")
+        inline.resolve(node.job, "", "", f"nodes[{index}].job")
         if node.name in by_name:
             raise ManifestError(f"nodes[{index}].name: duplicate name {node.name!r}")
         if node.parent is None and index > 0:
@@ -130,6 +156,11 @@ def _schedule(spec: specs.SchedulerSpec) -> scheduler_service_pb2.Schedule:
     return message
 
 
+def _with_target(template_name: str, step: specs.Step, index: int) -> specs.Step:
+    job = step.job and inline.resolve(step.job, *inline.step_target(template_name, step.name), f"steps[{index}].job")
+    return msgspec.structs.replace(step, job=job)
+
+
 def _step(step: specs.Step, encode: JsonEncoder) -> types_pb2.Step:
     message = types_pb2.Step(
         name=step.name,
@@ -150,7 +181,9 @@ def _step(step: specs.Step, encode: JsonEncoder) -> types_pb2.Step:
 
 def _job(job: specs.JobTemplate, encode: JsonEncoder) -> types_pb2.JobSpec:
     retain_ms = _ms(job.ttl_seconds_after_finished)
-    policy = _policy(job, retain_completed_ms=retain_ms, retain_failed_ms=retain_ms)
+    # Each restart of the runner releases a pod's job, which counts as a start.
+    max_starts = None if job.pod is None else 10_000
+    policy = _policy(job, retain_completed_ms=retain_ms, retain_failed_ms=retain_ms, max_starts=max_starts)
     return types_pb2.JobSpec(
         queue=job.queue,
         name=job.name,

@@ -21,6 +21,7 @@ _RENAMES: Final = (
     (r"parameters", "params"),
     (r"_json", ""),
     (r"^catch_up$", "catchUpPolicy"),
+    (r"^latest_waits$", "waitingRuns"),
     (r"backoff\.jitter", "backoff.jitterPercent"),
     (r"retain_\w+", "ttlSecondsAfterFinished"),
     (r"_at_ms", "Time"),

@@ -45,11 +45,26 @@ class JobPolicy(_Spec, frozen=True, kw_only=True):
     max_stalled: Annotated[int, Meta(ge=0, le=100)] | None = None
 
 
+class PodHistory(_Spec, frozen=True):
+    """How many finished pods to keep, and for how long."""
+
+    succeeded: Annotated[int, Meta(ge=0, le=1_000)] = 3
+    failed: Annotated[int, Meta(ge=0, le=1_000)] = 1
+    ttl_seconds: Seconds | None = None
+
+
+class History(_Spec, frozen=True):
+    """How many finished runs to keep."""
+
+    completed: Annotated[int, Meta(ge=0, le=100_000)] = 20
+    failed: Annotated[int, Meta(ge=0, le=100_000)] = 20
+
+
 class JobTemplate(JobPolicy, frozen=True):
     """The job that a schedule or flow node creates. Unset policy fields use the queue's defaults."""
 
-    queue: str
-    name: str
+    queue: str = ""
+    name: str = ""
     data: Any = UNSET
     data_json: str | None = msgspec.field(default=None, name="dataJSON")
     headers: dict[str, str] = msgspec.field(default_factory=dict)
@@ -60,6 +75,19 @@ class JobTemplate(JobPolicy, frozen=True):
     group_id: str = ""
     custom_id: str = ""
     ttl_seconds_after_finished: Seconds | None = None
+    pod: dict[str, Any] | None = None
+    http: dict[str, Any] | None = None
+    permanent_exit_codes: list[Annotated[int, Meta(ge=1, le=255)]] | None = None
+    start_timeout_seconds: Seconds | None = None
+    active_deadline_seconds: PositiveSeconds | None = None
+    max_disruptions: Annotated[int, Meta(ge=0, le=999)] | None = None
+    lost_pod_timeout_seconds: Seconds | None = None
+    pod_history: PodHistory | None = None
+
+    @property
+    def has_handler(self) -> bool:
+        """Whether the job has its own pod or HTTP request instead of a queue and a name."""
+        return self.pod is not None or self.http is not None
 
 
 class TemplateRef(_Spec, frozen=True):
@@ -94,6 +122,9 @@ class SchedulerSpec(_Spec, frozen=True):
     job_template: JobTemplate | None = None
     flow: FlowTarget | None = None
     deletion_policy: Literal["Delete", "Retain"] = "Delete"
+    overdue_after_seconds: PositiveSeconds = 0
+    waiting_runs: Literal["All", "Latest"] | None = None
+    history: History | None = None
 
 
 class Param(_Spec, frozen=True):

@@ -12,9 +12,11 @@ import msgspec
 from anvilmq.context import MAX_LINE_BYTES, Job
 
 MAX_RESULT_BYTES: Final = 256 << 10
-MAX_LINES: Final = 1_000
-"""The broker keeps this many lines for each job, so older lines in a burst are not sent."""
-_FLUSH_S: Final = 0.1
+FIRST_LINES: Final = 100
+"""The broker keeps this many lines from the start of a log, so they are always sent."""
+MAX_LINES: Final = 800
+"""Older lines in a burst are not sent. One burst and the first lines fit into the worker's buffer together."""
+_FLUSH_S: Final = 0.25
 
 
 class LineSplitter:
@@ -28,7 +30,7 @@ class LineSplitter:
         """Return the lines that this chunk completes."""
         *lines, partial = (self._partial + chunk).split(b"\n")
         self._partial = partial[: self._max_bytes]
-        return [line[: self._max_bytes] for line in lines[-MAX_LINES:]]
+        return [line[: self._max_bytes] for line in lines]
 
     def finish(self) -> list[bytes]:
         """Return the last line if the stream ended without a newline."""
@@ -48,13 +50,23 @@ class LogWriter:
         self._job = job
         self._on_flush = on_flush
         self._lines: deque[bytes] = deque(maxlen=MAX_LINES)
+        self._count = 0
+        self._omitted = 0
         self._timer: asyncio.TimerHandle | None = None
 
     def write(self, lines: Iterable[bytes]) -> None:
         """Buffer lines for the next batch."""
-        self._lines.extend(lines)
-        if self._lines and self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_FLUSH_S, self.flush)
+        for line in lines:
+            self._count += 1
+            if self._count <= FIRST_LINES:
+                self._send(line)
+            else:
+                self._omitted += len(self._lines) == MAX_LINES
+                self._lines.append(line)
+            if self._timer is None:
+                self._timer = asyncio.get_running_loop().call_later(_FLUSH_S, self.flush)
+        if self._count <= FIRST_LINES:
+            self.flush()
 
     def flush(self) -> None:
         """Pass the buffered lines to the worker. Call this before the handler returns."""
@@ -62,11 +74,17 @@ class LogWriter:
             return
         self._timer.cancel()
         self._timer = None
+        if self._omitted:
+            self._job.log(f"[{self._omitted:,} lines were omitted]", level="warning")
+            self._omitted = 0
         while self._lines:
-            line = self._lines.popleft().decode(errors="replace").removesuffix("\r")
-            self._job.log(line)
-            self.last_line = line.strip() or self.last_line
+            self._send(self._lines.popleft())
         self._on_flush()
+
+    def _send(self, data: bytes) -> None:
+        line = data.decode(errors="replace").removesuffix("\r")
+        self._job.log(line)
+        self.last_line = line.strip() or self.last_line
 
 
 class ResultBuffer:

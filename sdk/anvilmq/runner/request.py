@@ -2,24 +2,32 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
-from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
+import urllib.request
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from typing import Final
 from urllib.parse import urlsplit
 
 import aiohttp
 
+from anvilmq import errors
 from anvilmq._version import __version__
 from anvilmq.context import Job
-from anvilmq.outcomes import HandlerFailed
+from anvilmq.outcomes import HandlerFailed, Release
 from anvilmq.runner import details
 from anvilmq.runner.output import ResultBuffer, with_detail
 
 CONNECT_TIMEOUT_S: Final = 30
 MAX_RETRY_AFTER_S: Final = 7 * 86_400
 """The longest delay that the broker accepts."""
+MAX_HOLD_S: Final = 600
+"""The longest time for which one 429 response holds a queue. Its own job can be delayed for longer."""
+METHODS: Final = ("POST", "PUT", "PATCH", "DELETE", "GET")
+_RETRIED: Final = frozenset({408, 425, *range(500, 600)})
+_MAX_HEADER_BYTES: Final = 64 << 10
 _TRACE_HEADERS: Final = ("traceparent", "tracestate")
 _HEADER_NAME: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
@@ -41,27 +49,54 @@ def check_header(name: str, value: str) -> None:
 
 
 class HttpHandler:
-    """Posts the payload to a URL. The body of a 2xx response is the result.
+    """Sends the payload to a URL. The body of a 2xx response is the result.
 
     Args:
         url: The URL of every request.
         headers: Returns additional headers. It is called for each attempt, so that secrets can be rotated.
+        hold: Stops a queue from starting jobs for a while. It is called when the endpoint responds with 429.
+        method: The request method. A GET request has no body.
+        retry_statuses: The statuses to retry in addition to 408, 425 and 5xx.
+        timeout_s: The maximum duration of a request, in addition to the job's attempt timeout.
     """
 
-    def __init__(self, url: str, headers: Callable[[], Mapping[str, str]] = dict) -> None:
+    def __init__(
+        self,
+        url: str,
+        headers: Callable[[], Mapping[str, str]] = dict,
+        *,
+        hold: Callable[[str, timedelta], Awaitable[object]] | None = None,
+        method: str = "POST",
+        retry_statuses: Collection[int] = (),
+        timeout_s: float | None = None,
+    ) -> None:
+        self._hold = hold
+        self._method = method
+        self._retried = _RETRIED | set(retry_statuses)
+        self._timeout_s = timeout_s
         self._url = url
         self._headers = headers
         self._session: aiohttp.ClientSession | None = None
         # Errors are visible to anyone who can read jobs, so they omit any password or query string.
         parts = urlsplit(url)
-        self._label = f"POST {parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
+        self._label = f"{method} {parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
+        # aiohttp's trust_env would find the proxy too, but it also adds credentials from .netrc to requests.
+        is_direct = urllib.request.proxy_bypass(parts.hostname or "")
+        self._proxy = None if is_direct else urllib.request.getproxies().get(parts.scheme)
 
     async def run(self, job: Job, payload: bytes) -> object:
-        """Send the request and return its result. Raises HandlerFailed."""
+        """Send the request and return its result. Raises HandlerFailed or Release."""
         body = ResultBuffer()
+        # Strict servers reject an empty body that claims to be JSON.
+        data = None if self._method == "GET" else payload or (b"{}" if "json" in job.content_type else b"")
         try:
-            request = self._connect().post(
-                self._url, data=payload, headers=self._headers_for(job), allow_redirects=False
+            request = self._connect().request(
+                self._method,
+                self._url,
+                data=data,
+                headers=self._headers_for(job),
+                allow_redirects=False,
+                proxy=self._proxy,
             )
             async with request as response:
                 while not body.is_truncated and (chunk := await response.content.read(1 << 16)):
@@ -73,9 +108,21 @@ class HttpHandler:
             return body.result(job)
         detail = "redirects are not followed" if 300 <= status < 400 else body.data[:2_000].decode(errors="replace")
         message = with_detail(f"{self._label} returned {status} {response.reason or ''}".rstrip(), detail)
-        if status in (408, 429) or status >= 500:
-            raise HandlerFailed(message, after_ms=_retry_after_ms(response.headers))
-        raise HandlerFailed(message, permanent=True)
+        after_ms = _retry_after_ms(response.headers)
+        if status == 429:
+            raise Release(message, delay=await self._slow_down(job, after_ms))
+        is_temporary = status in self._retried or (status in (403, 409, 413) and after_ms is not None)
+        raise HandlerFailed(message, permanent=not is_temporary, after_ms=after_ms if is_temporary else None)
+
+    async def _slow_down(self, job: Job, after_ms: int | None) -> timedelta:
+        """Hold the job's queue, and return the job's own delay."""
+        requested_s = min(60, 2 ** min(job.starts - 1, 6)) if after_ms is None else after_ms / 1_000
+        if self._hold is not None and requested_s:
+            # The delay still slows the job down if the broker cannot be reached.
+            with contextlib.suppress(errors.AnvilError):
+                await self._hold(job.queue, timedelta(seconds=min(requested_s, MAX_HOLD_S)))
+        # A job that keeps being refused waits longer, so that its default of 100 starts lasts for over an hour.
+        return timedelta(seconds=max(requested_s, min(60, job.starts**2 // 50)))
 
     async def close(self) -> None:
         """Close the connections."""
@@ -88,16 +135,17 @@ class HttpHandler:
                 # The worker limits concurrency, and the job's attempt timeout limits the duration of a request. A
                 # reused connection could be closed by the server at the same moment, which would cost an attempt.
                 connector=aiohttp.TCPConnector(limit=0, force_close=True),
-                timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S),
+                timeout=aiohttp.ClientTimeout(total=self._timeout_s, sock_connect=CONNECT_TIMEOUT_S),
                 cookie_jar=aiohttp.DummyCookieJar(),
-                trust_env=True,
+                max_line_size=_MAX_HEADER_BYTES,
+                max_field_size=_MAX_HEADER_BYTES,
             )
         return self._session
 
     def _headers_for(self, job: Job) -> dict[str, str]:
         headers = {
             "User-Agent": f"anvilmq/{__version__}",
-            "Content-Type": job.content_type,
+            **({} if self._method == "GET" else {"Content-Type": job.content_type}),
             **{name: value for name, value in job.headers.items() if name in _TRACE_HEADERS and value.isprintable()},
             **self._headers(),
             **details.headers(job),
@@ -110,6 +158,8 @@ def _cause(error: Exception) -> str:
     """Describe a failed request without repeating its URL."""
     if isinstance(error, aiohttp.ConnectionTimeoutError):
         return f"no connection within {CONNECT_TIMEOUT_S} seconds"
+    if isinstance(error, TimeoutError):
+        return "the request timed out"
     if isinstance(error, aiohttp.ClientResponseError):
         return with_detail("the response is not valid HTTP", error.message)
     if isinstance(error, aiohttp.InvalidURL):

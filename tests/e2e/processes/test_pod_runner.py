@@ -10,7 +10,7 @@ from anvilmq import Anvil, JobFailed
 from anvilmq._worker import dispatcher
 from anvilmq_operator.pools import Handler, Pool, RunnerConfig
 from anvilmq_operator.render import attempt
-from anvilmq_operator.runner import cleanup, cluster, pod_runner, program
+from anvilmq_operator.runner import cleanup, cluster, pod_attempt, program
 from anvilmq_operator.settings import Access
 from anvilmq_proto.v1 import job_service_pb2
 from tests.support.broker_process import BrokerProcess
@@ -62,7 +62,7 @@ class Rig:
 async def rig(broker, request, tmp_path, monkeypatch):
     for module, name in ((cluster, "RETRY_S"), (cleanup, "SWEEP_S"), (cleanup, "_SETTLE_S")):
         monkeypatch.setattr(module, name, 0.05)
-    monkeypatch.setattr(pod_runner, "STARTING_RECHECK_S", 0.05)
+    monkeypatch.setattr(pod_attempt, "STARTING_RECHECK_S", 0.05)
     (tmp_path / "token").write_text("runner-token")
     async with serving() as api, Anvil(broker.url) as app:
         yield Rig(api, app, broker.url, request.node.name, tmp_path)

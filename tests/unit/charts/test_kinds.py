@@ -35,7 +35,7 @@ def fields(node: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str
 def job_of(kind: str) -> dict[str, Any]:
     """Return the CRD's job schema without its top-level description."""
     spec = schema(kind)["properties"]["spec"]["properties"]
-    fragment = spec["jobTemplate"] if kind == "jobschedulers" else spec["nodes"]["items"]["properties"]["job"]
+    fragment = spec["jobTemplate"] if kind == "jobschedulers" else spec["steps"]["items"]["properties"]["job"]
     return {key: value for key, value in fragment.items() if key != "description"}
 
 

@@ -264,7 +264,9 @@ def check_statuses(api: FakeApi) -> None:
             assert item["observedGeneration"]
         types = {str(place[0]) for place in TABLE[kind]}
         if result["Reconciling"]["reason"] not in ("Paused", "Deleting"):
-            assert set(result) >= types - {"RunsHealthy", "DatabaseAvailable", "Reachable"}, f"{kind}: {sorted(result)}"
+            assert set(result) >= types - {"RunsHealthy", "Overdue", "DatabaseAvailable", "Reachable"}, (
+                f"{kind}: {sorted(result)}"
+            )
         both = {name for name in ("Stalled", "Reconciling") if result.get(name, {}).get("status") == "True"}
         assert len(both) < 2, f"{kind}: {result}"
 
@@ -277,6 +279,7 @@ def _settings(url: str, directory: Path, namespaces: tuple[str, ...], defaults: 
         watch_namespaces=namespaces,
         broker_image="registry.test/broker:1",
         broker_defaults=msgspec.convert(defaults, model.BrokerDefaults),
+        inline_handlers=True,
         runner_image="registry.test/operator:1",
         broker_address="broker.test:50051",
         http_address=("127.0.0.1", 0),

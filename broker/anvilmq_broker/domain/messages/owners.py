@@ -51,6 +51,7 @@ class RunHealth(Value, frozen=True):
     waiting_queues: tuple[str, ...] = ()
     unserved_queue: str = ""
     overdue_at_ms: int = 0
+    overdue: bool = False
     blocked: Blocked | None = None
 
 

@@ -72,6 +72,7 @@ def health_message(health: RunHealth) -> types_pb2.RunHealth:
         unserved_queue=health.unserved_queue,
         blocked=blocked_message(health.blocked),
         overdue_at_ms=health.overdue_at_ms,
+        overdue=health.overdue,
     )
 
 

@@ -43,6 +43,14 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
         if queue is not None:
             waiting[name].add(queue)
     return {
-        name: RunHealth(result, message, success_ms, failures, tuple(sorted(waiting[name])), overdue_at_ms=overdue_ms)
+        name: RunHealth(
+            result,
+            message,
+            success_ms,
+            failures,
+            tuple(sorted(waiting[name])),
+            overdue_at_ms=overdue_ms,
+            overdue=0 < overdue_ms <= now_ms,
+        )
         for name, result, message, success_ms, failures, overdue_ms in db.run_rows("get_scheduler_results", rows)
     }

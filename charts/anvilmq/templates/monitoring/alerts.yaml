@@ -95,6 +95,27 @@ spec:
       annotations:
         summary: An outbox in {{ $namespace }} no longer has a relay, so its new jobs will not start.
         description: Keep one worker running, or run `anvilmq outbox relay`.
+    - alert: AnvilMQScheduleOverdue
+      # The operator's copy of the time applies while the broker is down.
+      expr: |
+        time() > (
+          max by (namespace, scheduler) (anvilmq_scheduler_overdue_timestamp_seconds)
+          or max by (namespace, scheduler) (label_replace(
+            anvilmq_operator_scheduler_overdue_timestamp_seconds, "namespace", "$1", "scheduler_namespace", "(.+)"
+          ))
+        )
+      for: 2m
+      labels: {severity: warning}
+      annotations:
+        summary: Scheduler {{ $scheduler }} in {{ $namespace }} has not succeeded on time.
+        description: Run `kubectl -n {{ $namespace }} describe jobscheduler {{ $scheduler }}` to see the cause.
+    - alert: AnvilMQJobsBlocked
+      expr: max by (namespace, queue) (anvilmq_jobs_blocked) > 0
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: A running job in queue {{ $queue }} in {{ $namespace }} is blocked.
+        description: Run `kubectl anvilmq -n {{ $namespace }} doctor` to see the cause.
     - alert: AnvilMQConnectionsExhausted
       expr: anvilmq_connections >= 0.9 * anvilmq_connection_limit
       for: 5m

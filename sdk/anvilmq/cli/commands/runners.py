@@ -86,13 +86,22 @@ def http_command(
             "Additional request header. Use @FILE to read one header per line. Can be repeated.",
         ),
     ] = None,
+    method: Annotated[
+        Literal["POST", "PUT", "PATCH", "DELETE", "GET"], option("--method METHOD", "POST, PUT, PATCH, DELETE or GET.")
+    ] = "POST",
+    retry_status: Annotated[
+        list[int] | None, option("--retry-status N", "Also retry after this status. Can be repeated.", min=300, max=499)
+    ] = None,
+    request_timeout: Annotated[
+        str | None, option("--request-timeout DURATION", "Fail an attempt whose request takes longer than this.")
+    ] = None,
     **flags: Unpack[WorkerFlags],
 ) -> int:
     """Send each job to a URL.
 
-    The payload is the body of a POST request, and the job's details are in headers such as AnvilMQ-Job-Id. The body
-    of a 2xx response becomes the result. Connection errors and the statuses 408, 429 and 5xx are retried. Any other
-    status fails the job permanently.
+    The payload is the body of the request, and the job's details are in headers such as AnvilMQ-Job-Id. The body
+    of a 2xx response becomes the result. Connection errors and the statuses 408, 425 and 5xx are retried. A 429
+    holds the queue without using an attempt. Any other status fails the job permanently.
 
     \b
     anvilmq worker http --queues hooks http://localhost:8000/tasks
@@ -113,8 +122,15 @@ def http_command(
             check_header(name, value)
     except ValueError as error:
         raise exits.UsageError("--header", str(error)) from error
-    handler = HttpHandler(target, lambda: headers)
-    app = _create_app(handler.run, queues, flags)
+    handler: HttpHandler = HttpHandler(
+        target,
+        lambda: headers,
+        hold=lambda queue, duration: app.queue(queue).rate_limit_for(duration),
+        method=method,
+        retry_statuses=retry_status or (),
+        timeout_s=times.duration_ms("--request-timeout", request_timeout) / 1_000 if request_timeout else None,
+    )
+    app: Anvil = _create_app(handler.run, queues, flags)
     app.on_shutdown(handler.close)
     return _run(cli, app, "HTTP requests", flags)
 

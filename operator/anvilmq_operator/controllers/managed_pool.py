@@ -1,0 +1,178 @@
+"""Keeps the pod and HTTP handlers of a namespace's JobSchedulers and FlowTemplates in one WorkerPool.
+
+The pool is the record of each resource's last valid handlers, so an invalid edit leaves the previous ones running.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Any, Final
+
+import structlog
+
+from anvilmq import errors
+from anvilmq.manifests import inline
+from anvilmq_operator import model
+from anvilmq_operator.clients.kube import Kube
+from anvilmq_operator.clients.rpc import Brokers
+from anvilmq_operator.controllers.registry import Registry
+from anvilmq_operator.errors import KubeError
+from anvilmq_operator.plan import definition, drift, pods
+from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.pools import MANAGED_POOL, Handler, Pool
+from anvilmq_operator.reasons import Reason
+from anvilmq_operator.render import Manifest, attempt
+from anvilmq_operator.render import names as n
+from anvilmq_operator.settings import Settings
+from anvilmq_proto.v1 import job_service_pb2
+
+OWNER_KINDS: Final = (model.JOB_SCHEDULER, model.FLOW_TEMPLATE)
+_DISABLED: Final = (
+    "pod and http are turned off, because the cluster does not check who may use them; "
+    "set the chart's inlineHandlers and workerPools to true, or put the handler in a WorkerPool"
+)
+
+Changes = dict[tuple[str, str], list[Manifest]]
+"""The handlers of each resource, by its kind and name."""
+
+
+class PoolTaken(Exception):
+    """A user's own pool has the managed pool's name."""
+
+
+class ManagedPools:
+    """Writes each namespace's managed pool. Concurrent changes share one write."""
+
+    def __init__(self, settings: Settings, kube: Kube, brokers: Brokers, registry: Registry) -> None:
+        self._settings = settings
+        self._kube = kube
+        self._brokers = brokers
+        self._registry = registry
+        self._pending: defaultdict[str, Changes] = defaultdict(dict)
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    def is_used(self, namespace: str) -> bool:
+        """Return whether the namespace has a managed pool or needs one."""
+        has_pool = model.Key(model.WORKER_POOL, namespace, MANAGED_POOL) in self._registry.entries
+        return self._settings.runs_handlers and (
+            has_pool or any(entry.has_handlers for entry in self._registry.of(namespace, *OWNER_KINDS))
+        )
+
+    async def check(self, resource: model.Resource) -> tuple[Verdict | None, str]:
+        """Validate a resource's handlers. Return an error, and a refusal that may be temporary. Raises KubeError."""
+        handlers, refusal = _handlers(resource), ""
+        if handlers and not self._settings.runs_handlers:
+            return Verdict(Reason.HANDLERS_DISABLED, _DISABLED), ""
+        for handler in (model.parse(item, Handler) for item in handlers if "pod" in item):
+            _, _, step = handler.name.partition("/")
+            field = f"the pod of step {step}" if step else "spec.jobTemplate.pod"
+            try:
+                sample = attempt.sample_pod(Pool(resource.key.namespace, MANAGED_POOL, ""), handler)
+                await self._kube.create("Pod", sample, dry_run=True)
+            except model.Malformed as error:
+                return Verdict(Reason.INVALID_TEMPLATE, f"{field}: {error}"), ""
+            except KubeError as error:
+                message = f"{field}: {pods.without_subject(error.message)}"
+                if error.is_denied:
+                    refusal = message
+                elif error.is_invalid:
+                    return Verdict(Reason.INVALID_TEMPLATE, message), ""
+                else:
+                    raise
+        return None, refusal
+
+    async def publish(self, resource: model.Resource) -> None:
+        """Replace a resource's handlers in the pool. Raises KubeError or PoolTaken."""
+        namespace, owner = resource.key.namespace, (resource.key.kind, resource.key.name)
+        pending = self._pending[namespace]
+        pending[owner] = _handlers(resource)
+        async with self._locks[namespace]:
+            if owner not in pending:
+                return
+            changes = dict(pending)
+            try:
+                await self._write(namespace, changes)
+            finally:
+                # After a failure, each of the other resources makes its own attempt.
+                del pending[owner]
+            for written in changes:
+                pending.pop(written, None)
+
+    async def sync(self, namespace: str) -> None:
+        """Restore the handlers of applied resources, and remove those of deleted ones. Raises KubeError."""
+        async with self._locks[namespace]:
+            resources = [
+                model.resource(kind, body) for kind in OWNER_KINDS async for body in self._kube.list(kind, namespace)
+            ]
+            changes = {
+                (item.key.kind, item.key.name): _handlers(item) for item in resources if definition.is_applied(item)
+            }
+            try:
+                await self._write(namespace, changes, {item.uid for item in resources})
+            except PoolTaken:
+                return  # The status of each resource that needs the pool reports this.
+
+    async def _write(self, namespace: str, changes: Changes, existing: set[str] | None = None) -> None:
+        live = await self._kube.find(model.WORKER_POOL, namespace, MANAGED_POOL)
+        if live is not None and live["metadata"].get("labels", {}).get(n.MANAGED_BY) != n.MANAGER:
+            if any(changes.values()):
+                raise PoolTaken(f"WorkerPool {MANAGED_POOL} does not belong to the operator; rename it")
+            return
+        before = [item for item in live["spec"].get("handlers", ()) if "owner" in item] if live else []
+        kept = [
+            item
+            for item in before
+            if (item["owner"]["kind"], item["owner"]["name"]) not in changes
+            and (existing is None or item["owner"]["uid"] in existing)
+        ]
+        handlers = sorted([*kept, *(item for items in changes.values() for item in items)], key=lambda i: i["name"])
+        # Cancel first, so that the next sync repeats a cancellation that the operator did not live to send.
+        names = {item["name"] for item in handlers}
+        for removed in (item for item in before if item["name"] not in names):
+            await self._cancel_jobs(namespace, removed)
+        if not handlers:
+            if live is not None:
+                await self._kube.delete(model.WORKER_POOL, namespace, MANAGED_POOL, live["metadata"]["uid"])
+            return
+        manifest = self._render(namespace, handlers)
+        if live is None or handlers != before or drift.differs(manifest, live):
+            self._registry.remember(model.resource(model.WORKER_POOL, await self._kube.apply(manifest)))
+
+    def _render(self, namespace: str, handlers: list[Manifest]) -> Manifest:
+        labels = self._settings.broker_defaults.common_labels | {n.MANAGED_BY: n.MANAGER}
+        return {
+            "apiVersion": model.API_VERSION,
+            "kind": model.WORKER_POOL,
+            "metadata": {"name": MANAGED_POOL, "namespace": namespace, "labels": labels},
+            "spec": {
+                "queues": sorted({queue for item in handlers for queue in item["queues"]}),
+                "concurrency": self._settings.runner_defaults.concurrency,
+                "handlers": handlers,
+            },
+        }
+
+    async def _cancel_jobs(self, namespace: str, handler: Mapping[str, Any]) -> None:
+        """Cancel the jobs of a removed handler, which would otherwise wait forever."""
+        (queue,), owner = handler["queues"], handler["owner"]
+        if queue in self._registry.pooled_queues(namespace):
+            return
+        request = job_service_pb2.CancelJobsRequest(
+            filter=job_service_pb2.JobFilter(queue=queue, name=handler["name"]),
+            reason=f"{owner['kind']} {owner['name']} no longer defines the job's handler",
+        )
+        try:
+            while True:
+                page = await self._brokers.call(namespace, "CancelJobs", lambda admin: admin.cancel_jobs(request))
+                if not page.more:
+                    return
+                request.page_token = page.next_page_token
+        except errors.AnvilError as error:
+            # A broker that is down must not keep a deleted resource's pod available.
+            structlog.get_logger("anvilmq.operator").info("removal_failed", queue=queue, error=str(error))
+
+
+def _handlers(resource: model.Resource) -> list[Manifest]:
+    owner = {"kind": resource.key.kind, "name": resource.key.name, "uid": resource.uid}
+    return [item | {"owner": owner} for item in inline.handlers(resource.key.kind, resource.key.name, resource.spec)]

@@ -1,0 +1,68 @@
+"""What a runner records about an attempt in the broker: its progress, its warnings and what blocks it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from anvilmq.context import Job
+from anvilmq.tooling.pod_progress import POD_KEY
+
+_MAX_WARNINGS: Final = 100
+
+
+class Progress(msgspec.Struct, rename="camel"):
+    """The job's progress value, from which a later runner or attempt continues.
+
+    Attributes:
+        pod: The latest pod, which belongs to `kubernetes_job`.
+        log_positions: The time of each container's last copied line.
+        started_at_ms: When the first attempt began. A manual retry, which changes `starts_before_retry`, resets it.
+    """
+
+    pod: str = msgspec.field(default="", name=POD_KEY)
+    log_positions: dict[str, str] = {}
+    kubernetes_job: str = ""
+    started_at_ms: int = 0
+    starts_before_retry: int = 0
+
+
+class Notes:
+    """Sends each of an attempt's reports once."""
+
+    def __init__(self, job: Job) -> None:
+        self._job = job
+        self._warned: set[str] = set()
+        self._blocked: tuple[str, str] | None = None
+        try:
+            self.progress = msgspec.convert(job.last_progress or {}, Progress)
+        except msgspec.ValidationError:
+            self.progress = Progress()
+
+    @property
+    def cause(self) -> str:
+        """The message of what blocks the attempt, or an empty string."""
+        return self._blocked[1] if self._blocked else ""
+
+    def save(self) -> None:
+        """Send the progress."""
+        self._job.progress(self.progress)
+
+    def warn(self, message: str) -> None:
+        """Add a warning to the job's log."""
+        if message not in self._warned and len(self._warned) < _MAX_WARNINGS:
+            self._warned.add(message)
+            self._job.log(message, level="warning")
+
+    def block(self, reason: str, message: str) -> None:
+        """Report why the attempt is making no progress. This is sent every time, in case the broker has missed it."""
+        self._blocked = (reason, message)
+        self._job.set_blocked(reason, message)
+        self.warn(message)
+
+    def unblock(self) -> None:
+        """Report that the attempt is making progress."""
+        if self._blocked is not None:
+            self._blocked = None
+            self._job.clear_blocked()

@@ -1,0 +1,306 @@
+"""Runs one attempt of a pod handler as a Kubernetes Job. Trouble in the cluster delays it rather than failing it."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeVar
+
+from anvilmq import errors
+from anvilmq.context import Job
+from anvilmq.outcomes import HandlerFailed, Release
+from anvilmq.runner import details
+from anvilmq.runner.output import ResultBuffer, with_detail
+from anvilmq_operator import model
+from anvilmq_operator.clients import observe
+from anvilmq_operator.clock import SystemClock
+from anvilmq_operator.errors import KubeError
+from anvilmq_operator.plan import attempts, pods
+from anvilmq_operator.plan.pods import Live
+from anvilmq_operator.pools import Handler
+from anvilmq_operator.render import attempt as render
+from anvilmq_operator.runner import cluster
+from anvilmq_operator.runner.cleanup import Cleaner
+from anvilmq_operator.runner.cluster import Cluster, patiently, wait_for
+from anvilmq_operator.runner.notes import Notes
+from anvilmq_operator.runner.pod_logs import PodLog
+from anvilmq_proto.v1 import types_pb2
+
+T = TypeVar("T")
+
+RECHECK_S: Final = 30.0
+"""A running Job is read this often, in case a watch has missed a change."""
+STARTING_RECHECK_S: Final = 5.0
+"""Some reasons for not starting appear only in Events, which are not watched."""
+SLOW_START_S: Final = 30.0
+"""A pod that gives no reason for not starting is reported as blocked after this long."""
+_LOG_DRAIN_S: Final = 30.0
+_CLOCK: Final = SystemClock()
+
+
+class _Disrupted(Exception):
+    """The pod was evicted, preempted or deleted, and has terminated or been given up."""
+
+
+class PodAttempt:
+    """Creates or adopts the attempt's Job, follows it until it finishes, and replaces it if its pod is disrupted."""
+
+    def __init__(self, kubernetes: Cluster, cleaner: Cleaner, handler: Handler, job: Job) -> None:
+        self._cluster = kubernetes
+        self._cleaner = cleaner
+        self._handler = handler
+        self._job = job
+        self._notes = Notes(job)
+        self._log: PodLog | None = None
+        self._copies: list[asyncio.Task[None]] = []
+        self._starting_since: float | None = None
+        self._deadline_s: float | None = None
+
+    async def run(self, payload: bytes) -> object:
+        """Return the pod's result. Raises HandlerFailed or Release."""
+        try:
+            # This also proves that the token can read jobs, without which no pod would ever be cleaned up.
+            stored = await self._patiently(lambda: self._cleaner.fetch(self._job.id))
+            handler = await self._patiently(lambda: self._cluster.current(self._handler))
+            if handler is None or handler.pod is None:
+                raise Release(f"handler {self._handler.name} has been removed or changed", delay="10s")
+            self._handler = handler
+            return await self._run_until_deadline(stored, payload)
+        except errors.PermissionDenied as error:
+            raise HandlerFailed(f"{error}; give the pool's token the read and work scopes") from None
+        finally:
+            self._notes.unblock()
+            for task in self._copies:
+                task.cancel()
+            await asyncio.gather(*self._copies, return_exceptions=True)
+
+    async def _run_until_deadline(self, stored: types_pb2.Job, payload: bytes) -> object:
+        progress, limit_s = self._notes.progress, self._handler.active_deadline_seconds
+        if limit_s is None:
+            return await self._run_jobs(stored, payload)
+        if not progress.started_at_ms or progress.starts_before_retry != stored.starts_before_retry:
+            progress.started_at_ms, progress.starts_before_retry = _CLOCK.wall_ms(), stored.starts_before_retry
+            self._notes.save()
+        self._deadline_s = progress.started_at_ms / 1_000 + limit_s
+        exceeded = f"the job exceeded its deadline of {limit_s} seconds"
+        try:
+            # The margin lets a runner that was down collect the result of a pod that finished in time.
+            async with asyncio.timeout(max(self._deadline_s - _now_s(), 0) + STARTING_RECHECK_S):
+                return await self._run_jobs(stored, payload)
+        except TimeoutError:
+            raise HandlerFailed(with_detail(exceeded, self._notes.cause), permanent=True) from None
+        except HandlerFailed as error:
+            if error.permanent or _now_s() + await self._backoff_s() < self._deadline_s:
+                raise
+            is_over = _now_s() >= self._deadline_s
+            summary = exceeded if is_over else f"no retry fits into the deadline of {limit_s} seconds"
+            raise HandlerFailed(with_detail(summary, error.reason), permanent=True) from None
+
+    async def _backoff_s(self) -> float:
+        """Return the shortest delay that the broker can put before the next attempt."""
+        stored = await self._patiently(lambda: self._cleaner.fetch(self._job.id, types_pb2.JOB_VIEW_FULL))
+        backoff = stored.policy.backoff
+        factor = 1 if backoff.kind == types_pb2.BACKOFF_KIND_FIXED else 2 ** (self._job.attempt - 1)
+        delay_ms: int = min(backoff.delay_ms * factor, backoff.max_delay_ms)
+        return 0 if self._job.is_last else delay_ms * (1 - backoff.jitter) / 1_000
+
+    async def _run_jobs(self, stored: types_pb2.Job, payload: bytes) -> object:
+        attempt = render.AttemptId(self._job.id, self._job.attempt, stored.starts_before_retry)
+        adopted = await self._find_adoptable(attempt)
+        replacement = adopted or 0
+        while True:
+            name = attempt.job_name(self._handler.name, replacement)
+            self._cleaner.held.append(name)
+            try:
+                with self._cluster.changes(name) as changed:
+                    # A Job that has had a pod must not be created again after someone has deleted it.
+                    if replacement != adopted and name != self._notes.progress.kubernetes_job:
+                        await self._wait_for_predecessors(is_first=self._job.starts == 1 and not replacement)
+                        await self._create(attempt, replacement, payload, stored)
+                    return await self._follow(name, changed)
+            except _Disrupted as disrupted:
+                if replacement >= self._handler.max_disruptions:
+                    raise HandlerFailed(f"{disrupted} before it finished") from None
+                self._notes.warn(f"{disrupted}, and will be replaced without using an attempt")
+                replacement += 1
+            finally:
+                self._cleaner.held.remove(name)
+
+    async def _find_adoptable(self, attempt: render.AttemptId) -> int | None:
+        """Return the replacement number of the attempt's latest Job. Its payload and template may be outdated."""
+        if self._job.starts == 1:
+            return None
+        selectors = [f"{label}={value}" for label, value in attempt.labels.items()]
+        jobs = await self._patiently(lambda: self._cluster.jobs(*selectors))
+        numbers = [item["labels"].get(render.REPLACEMENT, "0") for item in jobs]
+        return max((int(number) for number in numbers if number.isdecimal()), default=None)
+
+    def _relations(self) -> dict[str, str]:
+        job = self._job
+        return render.relations(job.id, job.queue, job.group_id, job.scheduler)
+
+    async def _wait_for_predecessors(self, *, is_first: bool) -> None:
+        labels = {name: value for name, value in self._relations().items() if not is_first or name != render.JOB_ID}
+        while True:
+            unfinished = await self._patiently(lambda: self._cleaner.predecessors(labels, self._job.scheduler))
+            if not self._must_wait_for(unfinished):
+                return
+            await asyncio.sleep(cluster.RETRY_S)
+
+    def _must_wait_for(self, stopping: Sequence[Live]) -> bool:
+        """Return whether one of the pods may still be running, and report it."""
+        for pod in stopping:
+            subject = f"pod {pod['metadata']['name']} on node {pod['spec'].get('nodeName', 'none')}"
+            if attempts.may_be_running(pod, self._handler.lost_pod_timeout_seconds, _CLOCK.wall_ms()):
+                self._notes.block("PodTerminating", f"waiting for {subject} to terminate")
+                return True
+            if not attempts.is_finished(pod):
+                self._notes.warn(f"{subject} did not terminate in time, so it is considered lost")
+        return False
+
+    async def _create(self, attempt: render.AttemptId, replacement: int, payload: bytes, stored: types_pb2.Job) -> None:
+        """Create the Job. A refusal is retried until the start timeout, unless the Job itself is invalid."""
+        self._starting_since = None
+        is_first = stored.attempt == 1 and not (replacement or stored.starts_before_retry)
+        while True:
+            try:
+                await self._cluster.kube.create("Job", self._render(attempt, replacement, payload))
+            except KubeError as error:
+                # A request whose response was lost, or a previous runner's, has already created the Job.
+                if error.reason == "AlreadyExists":
+                    return
+                if error.is_invalid and not error.is_denied:
+                    raise HandlerFailed(f"Kubernetes rejected the request: {error.message}") from None
+                if error.is_denied:
+                    self._notes.block("JobRefused", f"Kubernetes refused to create the Job: {error.message}")
+                else:
+                    self._notes.block("KubernetesUnavailable", f"waiting for the Kubernetes API: {error}")
+            else:
+                self._notes.unblock()
+                return
+            self._check_start_timeout(self._notes.cause)
+            await asyncio.sleep(min(max(self._waited_s() / 4, cluster.RETRY_S), STARTING_RECHECK_S * 2))
+            if is_first and 0 < stored.expires_at_ms <= _CLOCK.wall_ms():
+                raise HandlerFailed(
+                    with_detail("the job expired before it could start", self._notes.cause), permanent=True
+                )
+
+    def _render(self, attempt: render.AttemptId, replacement: int, payload: bytes) -> Live:
+        job = self._job
+        limits_s = [limit for limit in (self._deadline_s, job.deadline and job.deadline.timestamp()) if limit]
+        if self._deadline_s is not None and self._deadline_s <= _now_s():
+            raise HandlerFailed("no time is left for another pod")
+        try:
+            return render.job(
+                self._cluster.pool,
+                self._handler,
+                attempt,
+                labels=self._relations() | render.readable_labels(job.name, job.queue, job.scheduler),
+                variables=details.variables(job),
+                payload=payload,
+                timeout_s=max(1, math.ceil(min(limits_s) - _now_s())) if limits_s else None,
+                replacement=replacement,
+            )
+        except render.PayloadUnusable as error:
+            raise HandlerFailed(str(error), permanent=True) from None
+        except model.Malformed as error:
+            raise HandlerFailed(f"the handler's pod template is invalid: {error}") from None
+
+    async def _follow(self, name: str, changed: asyncio.Event) -> object:
+        disruption = ""
+        while True:
+            live = await self._patiently(lambda: self._cluster.find_job(name))
+            if live is None or pods.is_deleting(live):
+                # Deleting a Job stops a CronJob's run, so it also stops the run of a resource that replaces one.
+                is_final = self._handler.owner is not None
+                raise HandlerFailed(f"Job {name} was deleted before it finished", permanent=is_final)
+            job_pods = await self._patiently(lambda: self._cluster.pods(render.JOB_NAME, name))
+            self._copy_log(name, job_pods)
+            if attempts.exceeded_deadline(live):
+                raise HandlerFailed(with_detail("the pod ran out of time", self._notes.cause))
+            # A Job from version 0.2 replaces a disrupted pod by itself.
+            if "podFailurePolicy" not in live["spec"]:
+                disruption = disruption or attempts.disruption(live, job_pods)
+            if disruption:
+                if not self._must_wait_for(job_pods):
+                    await self._drain_log(0 if job_pods and not attempts.is_finished(job_pods[-1]) else _LOG_DRAIN_S)
+                    raise _Disrupted(disruption)
+                await wait_for(changed, STARTING_RECHECK_S)
+            elif (condition := attempts.ending(live)) is not None:
+                return await self._outcome(condition, job_pods)
+            elif not job_pods or attempts.is_starting(job_pods[-1]):
+                await self._check_start(live, job_pods[-1] if job_pods else None)
+                await wait_for(changed, min(STARTING_RECHECK_S, self._handler.start_timeout_seconds or RECHECK_S))
+            else:
+                self._check_running(job_pods[-1])
+                await wait_for(changed, RECHECK_S)
+
+    def _copy_log(self, name: str, job_pods: Sequence[Live]) -> None:
+        latest = job_pods[-1] if job_pods else None
+        if latest is not None and (self._log is None or self._log.name != latest["metadata"]["name"]):
+            if self._log is not None:
+                self._log.update(None)
+            self._notes.progress.kubernetes_job = name
+            self._log = PodLog(self._cluster, self._job, self._notes, latest)
+            self._copies.append(asyncio.create_task(self._log.copy()))
+        if self._log is not None:
+            self._log.update(latest)
+
+    async def _drain_log(self, timeout_s: float) -> None:
+        if self._copies:
+            await asyncio.wait(self._copies, timeout=timeout_s)
+        for task in self._copies:
+            task.cancel()
+
+    def _check_running(self, pod: Live) -> None:
+        self._starting_since = None
+        if problem := attempts.running_problem(pod):
+            self._notes.block(*problem)
+        else:
+            self._notes.unblock()
+
+    async def _check_start(self, live: Live, pod: Live | None) -> None:
+        """Report what delays the pod, and fail the attempt if it has taken too long."""
+        waited_s, timeout_s = self._waited_s(), self._handler.start_timeout_seconds
+        cause = attempts.start_problem(pod) if pod else "the Job is suspended" if live["spec"].get("suspend") else ""
+        if not cause and waited_s >= min(STARTING_RECHECK_S, timeout_s or STARTING_RECHECK_S):
+            cause = await observe.last_warning(self._cluster.kube, pod or live)
+        if not cause and waited_s >= SLOW_START_S:
+            node = pod["spec"].get("nodeName") if pod else None
+            cause = f"node {node} has not started its containers" if node else "Kubernetes has not placed it on a node"
+        if cause:
+            self._notes.block("PodNotStarting", f"the pod cannot start yet: {cause}")
+        else:
+            self._notes.unblock()
+        self._check_start_timeout(cause)
+
+    def _waited_s(self) -> float:
+        now = asyncio.get_running_loop().time()
+        self._starting_since = self._starting_since or now
+        return now - self._starting_since
+
+    def _check_start_timeout(self, cause: str) -> None:
+        if 0 < (timeout_s := self._handler.start_timeout_seconds) <= self._waited_s():
+            raise HandlerFailed(with_detail(f"the pod did not start within {timeout_s} seconds", cause))
+
+    async def _outcome(self, condition: Live, job_pods: Sequence[Live]) -> object:
+        self._notes.unblock()
+        await self._drain_log(_LOG_DRAIN_S)
+        if condition["type"] == "Complete":
+            message, result = attempts.result(job_pods), ResultBuffer()
+            if message is None:
+                self._notes.warn("the pod succeeded, but was deleted before its result could be read")
+            result.feed((message or "").encode())
+            return result.result(self._job)
+        failure = attempts.failure(job_pods)
+        detail = failure.detail or (self._log.writer.last_line if self._log and failure.exit_code else "")
+        permanent = failure.exit_code in self._handler.permanent_exit_codes
+        raise HandlerFailed(with_detail(failure.summary, detail), permanent=permanent)
+
+    async def _patiently(self, call: Callable[[], Awaitable[T]]) -> T:
+        return await patiently(call, self._notes.block)
+
+
+def _now_s() -> float:
+    return _CLOCK.wall_ms() / 1_000

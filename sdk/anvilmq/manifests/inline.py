@@ -1,0 +1,68 @@
+"""Pod and HTTP handlers that are written inside a JobScheduler or a FlowTemplate.
+
+Such a job has no queue or name of its own. Both are derived from the resource's name, and the operator runs the handler.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from anvilmq.manifests import specs
+
+POD_OPTIONS: Final = (
+    "permanentExitCodes", "startTimeoutSeconds", "activeDeadlineSeconds", "maxDisruptions", "lostPodTimeoutSeconds",
+    "podHistory",
+)  # fmt: skip
+_POD_DEFAULTS: Final = {"startTimeoutSeconds": 3_600, "podHistory": {"succeeded": 3, "failed": 1}}
+_BACKOFF: Final = specs.Backoff(delay_seconds=10, max_delay_seconds=600)
+_HTTP_ATTEMPTS: Final = 6
+"""With the default backoff, the retries outlast about four minutes of downtime."""
+
+
+def scheduler_queue(name: str) -> str:
+    """Return the queue of a scheduler's own handler. Version 0.2 imported a CronJob into the same queue."""
+    return f"cronjob-{name}"
+
+
+def step_target(template: str, step: str) -> tuple[str, str]:
+    """Return the queue and the job name of a step's own handler."""
+    return f"flowtemplate-{template}", f"{template}/{step}"
+
+
+def resolve(job: specs.JobTemplate, queue: str, name: str, field: str) -> specs.JobTemplate:
+    """Fill in the queue, name and defaults of a job that has its own handler, and return any other job unchanged.
+
+    Raises:
+        ManifestError: The job does not have exactly one of a pod, a request, and a queue with a name.
+    """
+    has_target = bool(job.queue or job.name)
+    if [has_target, job.pod is not None, job.http is not None].count(True) > 1:
+        raise specs.ManifestError(f"{field}: set only one of pod, http, and queue with name")
+    if not job.has_handler:
+        if missing := [key for key in ("queue", "name") if not getattr(job, key)]:
+            raise specs.ManifestError(f"{field}.{missing[0]}: is required unless the job has a pod or http")
+        return job
+    return replace(
+        job,
+        queue=queue,
+        name=name,
+        backoff=job.backoff or _BACKOFF,
+        max_attempts=job.max_attempts or (None if job.http is None else _HTTP_ATTEMPTS),
+        # A pod keeps running when its runner crashes, so a stall is no reason to give up on it.
+        max_stalled=100 if job.max_stalled is None and job.pod is not None else job.max_stalled,
+    )
+
+
+def handlers(kind: str, name: str, spec: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield the handlers in a resource's spec, in the format of a WorkerPool."""
+    if kind == "JobScheduler":
+        jobs = {(scheduler_queue(name), name): spec.get("jobTemplate")}
+    else:
+        jobs = {step_target(name, step["name"]): step.get("job") for step in spec.get("steps") or ()}
+    for (queue, job_name), job in jobs.items():
+        if job and job.keys() & {"pod", "http"}:
+            options = {key: job[key] for key in ("pod", "http", *POD_OPTIONS) if key in job}
+            yield {"name": job_name, "queues": [queue], **(_POD_DEFAULTS if "pod" in job else {}), **options}
