@@ -249,6 +249,13 @@ class Backup(msgspec.Struct, frozen=True, rename="camel"):
     restore_source: RestoreSource | None = None
 
 
+class GroupToken(msgspec.Struct, frozen=True, rename="camel"):
+    """A group of dashboard users, and the Secret that holds their token."""
+
+    group: str
+    secret_name: str
+
+
 class Dashboard(msgspec.Struct, frozen=True, rename="camel"):
     """Settings for the web dashboard."""
 
@@ -258,6 +265,8 @@ class Dashboard(msgspec.Struct, frozen=True, rename="camel"):
     base_path: str = ""
     trusted_proxies: tuple[str, ...] = ()
     token_header: str = ""
+    groups_header: str = ""
+    group_tokens: tuple[GroupToken, ...] = ()
     resources: dict[str, Any] | None = None
 
 

@@ -40,7 +40,7 @@
 # OwnerReferencesPermissionEnforcement requires the delete permission to change a Secret's owner.
 - apiGroups: [""]
   resources: [secrets]
-  resourceNames: [anvilmq-binding, anvilmq-admin, anvilmq-link]
+  resourceNames: [anvilmq-binding, anvilmq-admin, anvilmq-viewer, anvilmq-link]
   verbs: [get, create, patch, delete]
 - apiGroups: [""]
   resources: [secrets]

@@ -4,14 +4,27 @@ const TIMEOUT_MS = 40_000;
 
 /** Return the status and parsed document of a URL. If the session has ended, go to the sign-in form instead. */
 export async function fetchPage(url, method = "GET", body = undefined) {
-  const response = await fetch(url, { method, body, signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const signal = AbortSignal.timeout(TIMEOUT_MS);
+  const response = await fetch(url, { method, body, signal }).catch(async (error) => {
+    // A proxy whose session has ended redirects to another origin, which only a navigation can follow.
+    const probe = await fetch(location.href, { redirect: "manual", signal });
+    if (probe.type !== "opaqueredirect") throw error;
+    return reload();
+  });
   if (response.redirected) {
     location.assign(response.url);
     return new Promise(() => {});
   }
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
-  if (!page.querySelector("#main")) throw new Error(`Unexpected response with status ${response.status}`);
-  return { status: response.status, page };
+  if (page.querySelector("#main")) return { status: response.status, page };
+  if ([401, 403].includes(response.status)) return reload();
+  throw new Error(`Unexpected response with status ${response.status}`);
+}
+
+/** Let the browser show a proxy's own sign-in page. */
+function reload() {
+  location.reload();
+  return new Promise(() => {});
 }
 
 /** Return the URL of a path, which starts at the dashboard's root, under any base path. */

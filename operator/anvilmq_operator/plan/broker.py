@@ -25,6 +25,7 @@ REFS: Final[tuple[Ref, ...]] = (
     ("ServiceAccount", n.NAME),
     ("Secret", n.ADMIN),
     ("Secret", n.BINDING),
+    ("Secret", n.VIEWER),
     ("Service", n.NAME),
     ("Service", n.HEADLESS),
     ("NetworkPolicy", n.NAME),

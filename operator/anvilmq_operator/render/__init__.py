@@ -18,6 +18,7 @@ def common(names: Names, broker: EffectiveBroker, tokens: t.Tokens, ca: str | No
         network.account(names, broker),
         t.admin(names, broker, tokens),
         t.binding(names, broker, tokens, ca),
+        t.viewer(names, broker, tokens, ca),
         network.service(names, broker),
         network.headless(names, broker),
     ]

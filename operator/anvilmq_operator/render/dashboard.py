@@ -1,4 +1,4 @@
-"""Renders the web dashboard. Its pod has no token, because each user signs in with their own."""
+"""Renders the web dashboard. Its pod has no token, unless groups of users are mapped to tokens."""
 
 from __future__ import annotations
 
@@ -54,6 +54,10 @@ def _template(names: n.Names, broker: EffectiveBroker, ca: str | None) -> dict[s
     if broker.spec.backup and broker.spec.backup.s3:
         # The dashboard shares the broker's ServiceAccount, but must not get its credentials for the backups.
         pod.annotate(metadata, "eks.amazonaws.com/skip-containers", _COMPONENT)
+    volumes += [
+        pod.secret_volume(f"group-{index}", item.secret_name, "token")
+        for index, item in enumerate(options.group_tokens)
+    ]
     service = names.dashboard_host
     hosts = (n.DASHBOARD, service.removesuffix(".svc"), service, f"{service}.cluster.local", *options.allowed_hosts)
     container = pod.container(
@@ -74,5 +78,11 @@ def _template(names: n.Names, broker: EffectiveBroker, ca: str | None) -> dict[s
     container["args"] += [f"--trusted-proxy={cidr}" for cidr in options.trusted_proxies]
     if options.token_header:
         container["args"].append(f"--token-header={options.token_header}")
+    if options.groups_header:
+        container["args"].append(f"--groups-header={options.groups_header}")
+    container["args"] += [
+        f"--group-token={item.group}={pod.secret_path(f'group-{index}')}/token"
+        for index, item in enumerate(options.group_tokens)
+    ]
     container["resources"] = options.resources or _DEFAULT_RESOURCES
     return {"metadata": metadata, "spec": pod.auxiliary_spec(broker, container, volumes)}

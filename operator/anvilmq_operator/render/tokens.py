@@ -7,6 +7,8 @@ published to clients only after the broker accepts it. The operator changes only
 from __future__ import annotations
 
 import base64
+import contextlib
+import hmac
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -21,10 +23,12 @@ from anvilmq_operator.render import names as n
 FILE: Final = "tokens.yaml"
 _ADMIN: Final = "admin"
 _BINDING: Final = "binding"
+_VIEWER: Final = "anvilmq-viewer"
 _PREVIOUS: Final = "-previous"
 _SCOPES: Final[Mapping[str, tuple[str, ...]]] = {
     _ADMIN: ("produce", "work", "read", "operate", "admin"),
     _BINDING: ("produce", "work", "read"),
+    _VIEWER: ("read",),
 }
 
 
@@ -94,8 +98,10 @@ def decide(
         admin, binding = fresh.admin, fresh.binding
     rotated = rotation or last
     desired = {_ADMIN: admin, _BINDING: binding, **previous}
-    # Writing the file would remove its comments, so do it only when a token changes.
-    file = decoded(admin_secret, FILE) if desired == managed else _write(entries, desired)
+    desired |= {
+        _VIEWER + end: _viewer_token(desired[_ADMIN + end]) for end in ("", _PREVIOUS) if _ADMIN + end in desired
+    }
+    file = _updated_file(decoded(admin_secret, FILE), entries, desired)
     # If the `anvilmq-binding` Secret is missing, no client can be locked out, so publish the new token immediately.
     if published_binding and (binding != published_binding or admin != published_admin):
         return Tokens(file, published_admin or admin, published_binding, rotated, admin, binding)
@@ -148,6 +154,12 @@ def binding(names: n.Names, broker: EffectiveBroker, tokens: Tokens, ca: str | N
     }
 
 
+def viewer(names: n.Names, broker: EffectiveBroker, tokens: Tokens, ca: str | None) -> dict[str, Any]:
+    """Render a Secret like the one for applications, but with a token that can only read."""
+    secret = binding(names, broker, msgspec.structs.replace(tokens, binding=_viewer_token(tokens.admin)), ca)
+    return secret | {"metadata": names.metadata(n.VIEWER)}
+
+
 def decoded(secret: Mapping[str, Any] | None, key: str) -> str:
     """Decode a Secret value. Return an empty string if it is missing or is not valid UTF-8."""
     raw = ((secret or {}).get("data") or {}).get(key, "")
@@ -160,6 +172,27 @@ def decoded(secret: Mapping[str, Any] | None, key: str) -> str:
 def encoded(values: Mapping[str, str]) -> dict[str, str]:
     """Encode values for the data field of a Secret."""
     return {key: base64.b64encode(value.encode()).decode() for key, value in values.items()}
+
+
+def _viewer_token(admin_token: str) -> str:
+    """Derive the read-only token, so that it is rotated and published together with the admin token."""
+    return hmac.new(admin_token.encode(), _VIEWER.encode(), "sha256").hexdigest()
+
+
+def _updated_file(text: str, entries: list[Entry], tokens: Mapping[str, str]) -> str:
+    """Return the file with these tokens. Writing it again would remove its comments, so append to it where possible."""
+    managed = {name: entry.token for name, entry in _managed(entries).items()}
+    if managed == tokens:
+        return text
+    if entries and all(name.startswith(_VIEWER) or managed.get(name) == token for name, token in tokens.items()):
+        added = [
+            Entry(name=name, token=tokens[name], scopes=[Grant("read")]) for name in sorted(tokens.keys() - managed)
+        ]
+        appended = f"{text.rstrip()}\n{tokens_file.dump(added)}"
+        with contextlib.suppress(TokensInvalid):
+            if {name: entry.token for name, entry in _managed(tokens_file.parse(appended)).items()} == tokens:
+                return appended
+    return _write(entries, tokens)
 
 
 def _read(admin_secret: Mapping[str, Any] | None) -> list[Entry]:

@@ -16,7 +16,7 @@ POD_OPTIONS: Final = (
     "permanentExitCodes", "startTimeoutSeconds", "activeDeadlineSeconds", "maxDisruptions", "lostPodTimeoutSeconds",
     "podHistory",
 )  # fmt: skip
-_POD_DEFAULTS: Final = {"startTimeoutSeconds": 3_600, "podHistory": {"succeeded": 3, "failed": 1}}
+POD_DEFAULTS: Final[Mapping[str, Any]] = {"startTimeoutSeconds": 3_600, "podHistory": {"succeeded": 3, "failed": 1}}
 _BACKOFF: Final = specs.Backoff(delay_seconds=10, max_delay_seconds=600)
 _HTTP_ATTEMPTS: Final = 6
 """With the default backoff, the retries outlast about four minutes of downtime."""
@@ -65,4 +65,4 @@ def handlers(kind: str, name: str, spec: Mapping[str, Any]) -> Iterator[dict[str
     for (queue, job_name), job in jobs.items():
         if job and job.keys() & {"pod", "http"}:
             options = {key: job[key] for key in ("pod", "http", *POD_OPTIONS) if key in job}
-            yield {"name": job_name, "queues": [queue], **(_POD_DEFAULTS if "pod" in job else {}), **options}
+            yield {"name": job_name, "queues": [queue], **(POD_DEFAULTS if "pod" in job else {}), **options}

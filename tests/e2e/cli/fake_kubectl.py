@@ -10,9 +10,11 @@ from pathlib import Path
 cluster = json.loads(Path("cluster.json").read_text())
 with Path("calls.jsonl").open("a") as calls:
     print(json.dumps({"pid": os.getpid(), "arguments": sys.argv[1:]}), file=calls)
-verb, resource, *_ = (argument for argument in sys.argv[1:] if not argument.startswith("-"))
+verb, resource, *others = (argument for argument in sys.argv[1:] if not argument.startswith("-"))
 value = cluster.get(resource)
-if isinstance(value, str):
+if verb == "auth":
+    print("no" if "Forbidden" in str(cluster.get(others[-1])) else "")
+elif isinstance(value, str):
     sys.exit(value)
 elif verb == "port-forward":
     print(f"Forwarding from 127.0.0.1:{value} -> 50051", flush=True)

@@ -101,6 +101,13 @@ def test_application_token_is_used_if_the_admin_secret_is_forbidden(plugin):
     assert APP_TOKEN not in output
 
 
+def test_read_only_token_is_used_if_no_other_secret_is_allowed(plugin):
+    forbidden = "Error from server (Forbidden): no access"
+    plugin.cluster |= {"secret/anvilmq-admin": forbidden, "secret/anvilmq-binding": forbidden}
+    plugin.cluster["secret/anvilmq-viewer"] = BINDING | {"token": ADMIN_TOKEN}
+    assert "using the read-only token" in plugin.run("job list")
+
+
 def test_explicit_token_is_used_and_explicit_url_is_rejected(plugin, broker):
     (plugin.directory / "token").write_text("wrong")
     assert "failed   token" in plugin.run("doctor --token-file token", code=1)

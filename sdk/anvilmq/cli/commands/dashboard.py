@@ -6,6 +6,7 @@ import contextlib
 import ipaddress
 import re
 import signal
+from pathlib import Path
 from typing import Annotated
 
 from anvilmq.cli import exits
@@ -39,12 +40,22 @@ async def dashboard(
         list[str] | None,
         option(
             "--trusted-proxy CIDR",
-            "Address or network of an authenticating proxy that sends each user's broker token. Can be repeated.",
+            "Address or network of an authenticating proxy that sends each user's token or groups. Can be repeated.",
         ),
     ] = None,
     token_header: Annotated[
         str, option("--token-header NAME", "Header in which a trusted proxy sends the token.")
     ] = "Authorization",
+    groups_header: Annotated[
+        str, option("--groups-header NAME", "Header in which a trusted proxy lists the user's groups.")
+    ] = "X-Forwarded-Groups",
+    group_tokens: Annotated[
+        list[str] | None,
+        option(
+            "--group-token GROUP=FILE",
+            "Give the members of a group the token in a file. Can be repeated, and the first match applies.",
+        ),
+    ] = None,
 ) -> None:
     """Serve the web dashboard until Ctrl-C.
 
@@ -72,6 +83,9 @@ async def dashboard(
         raise exits.UsageError("--trusted-proxy", f"{error}; use a form such as 10.0.0.0/16") from error
     if not re.fullmatch(r"[A-Za-z0-9-]+", token_header) or (token_header != "Authorization" and not networks):
         raise exits.UsageError("--token-header", "must be a header name, and requires --trusted-proxy")
+    if not re.fullmatch(r"[A-Za-z0-9-]+", groups_header):
+        raise exits.UsageError("--groups-header", f"must be a header name, got {groups_header!r}")
+    groups = _parse_group_tokens(group_tokens or [], has_proxy=bool(networks))
     broker = cli.resolve_connection().read_settings()
     try:
         listener = server.listen(host, port)
@@ -85,7 +99,7 @@ async def dashboard(
         allow_anonymous=allow_anonymous,
         timeout_s=cli.connection.timeout_s,
         base_path=base_path,
-        proxy=TrustedProxy(networks, token_header) if networks else None,
+        proxy=TrustedProxy(networks, token_header, groups_header, groups) if networks else None,
     ) as url:
         with contextlib.suppress(NotImplementedError):  # On Windows, Ctrl-C cancels this task instead.
             for number in (signal.SIGINT, signal.SIGTERM):
@@ -94,3 +108,13 @@ async def dashboard(
         cli.terminal.flush()
         cli.terminal.note("Open this URL in a browser. Press Ctrl-C to stop.")
         await stopped.wait()
+
+
+def _parse_group_tokens(texts: list[str], *, has_proxy: bool) -> list[tuple[str, Path]]:
+    groups = [(group, Path(path)) for group, _, path in (text.rpartition("=") for text in texts)]
+    for group, path in groups:
+        if not group or "," in group or not has_proxy:
+            raise exits.UsageError("--group-token", "must be GROUP=FILE without a comma, and requires --trusted-proxy")
+        if not path.is_file():
+            raise exits.UsageError("--group-token", f"{path} is not a file; save the token of group {group} there")
+    return groups

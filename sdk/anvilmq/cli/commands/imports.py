@@ -18,8 +18,9 @@ def cronjobs(
     files: Annotated[list[str] | None, argument("FILE", "YAML or JSON files. Defaults to stdin.")] = None,
     *,
     pool: Annotated[
-        str, option("--pool NAME", "Name of the WorkerPool. Use a new name for each import into the same namespace.")
-    ] = "cronjobs",
+        str | None,
+        option("--pool NAME", "Put the pods into a WorkerPool with this name, and add a Queue for each CronJob."),
+    ] = None,
     time_zone: Annotated[
         str | None, option("--time-zone ZONE", "Time zone for CronJobs that set none. Defaults to Etc/UTC.")
     ] = None,
@@ -38,9 +39,8 @@ def cronjobs(
 ) -> int:
     """Convert Kubernetes CronJobs to AnvilMQ resources.
 
-    Prints a JobScheduler and a Queue for each CronJob, and a WorkerPool for each namespace that runs their pods. Nothing
-    is applied. Other kinds of resources are ignored, and each field that has no equivalent gets a warning. The exit code
-    is 1 if a CronJob had to be left out.
+    Prints one JobScheduler for each CronJob, which contains its pod. Nothing is applied. Other kinds of resources are
+    ignored, and each difference in behaviour is reported. The exit code is 1 if a CronJob had to be left out.
 
     \b
     kubectl get cronjobs -o yaml | anvilmq import cronjobs > anvilmq.yaml
@@ -49,8 +49,8 @@ def cronjobs(
     from anvilmq.cli.operations import cronjob_import
     from anvilmq.cli.operations.cronjob_conversion import Options
 
-    if not _POOL_NAME.fullmatch(pool):
+    if pool is not None and not _POOL_NAME.fullmatch(pool):
         raise exits.UsageError("--pool", f"must be 1 to 30 lowercase letters, digits or inner dashes, got {pool!r}")
     if not files and cli.terminal.stdin.isatty():
         raise exits.UsageError("FILE", "name a file, or pipe in the output of `kubectl get cronjobs -o yaml`")
-    return cronjob_import.run(cli.terminal, files or ["-"], pool, Options(time_zone or "", history, suspend))
+    return cronjob_import.run(cli.terminal, files or ["-"], Options(time_zone or "", history, suspend, pool or ""))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import difflib
 import re
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
@@ -21,9 +21,24 @@ _MAX_NAME_LENGTH: Final = 52
 _TEMPLATE_ACTION: Final = re.compile(rb"\{\{-?\s*(\.[A-Z]|include\b|if\b|range\b|with\b|template\b)")
 _IGNORED_FIELDS: Final = frozenset({
     "apiVersion", "kind", "status", "creationTimestamp", "deletionGracePeriodSeconds", "deletionTimestamp", "finalizers",
-    "generateName", "generation", "managedFields", "resourceVersion", "selfLink", "uid", "podReplacementPolicy",
+    "generateName", "generation", "managedFields", "resourceVersion", "selfLink", "uid",
 })  # fmt: skip
-"""Fields that describe the stored object, or that make no difference to a run with one pod."""
+"""Fields that describe the stored object."""
+_POD_FIELDS: Final = frozenset({
+    "activeDeadlineSeconds", "affinity", "automountServiceAccountToken", "containers", "dnsConfig", "dnsPolicy",
+    "enableServiceLinks", "ephemeralContainers", "hostAliases", "hostIPC", "hostNetwork", "hostPID", "hostUsers",
+    "hostname", "hostnameOverride", "imagePullSecrets", "initContainers", "nodeName", "nodeSelector", "os", "overhead",
+    "preemptionPolicy", "priority", "priorityClassName", "readinessGates", "resourceClaims", "resources",
+    "restartPolicy", "runtimeClassName", "schedulerName", "schedulingGates", "securityContext", "serviceAccount",
+    "serviceAccountName", "setHostnameAsFQDN", "shareProcessNamespace", "subdomain", "terminationGracePeriodSeconds",
+    "tolerations", "topologySpreadConstraints", "volumes",
+})  # fmt: skip
+_CONTAINER_FIELDS: Final = frozenset({
+    "args", "command", "env", "envFrom", "image", "imagePullPolicy", "lifecycle", "livenessProbe", "name", "ports",
+    "readinessProbe", "resizePolicy", "resources", "restartPolicy", "restartPolicyRules", "securityContext",
+    "startupProbe", "stdin", "stdinOnce", "terminationMessagePath", "terminationMessagePolicy", "tty", "volumeDevices",
+    "volumeMounts", "workingDir",
+})  # fmt: skip
 
 _Count = Annotated[int, Meta(ge=0, le=2**31 - 1)]
 _Seconds = Annotated[int, Meta(ge=0)]
@@ -68,6 +83,7 @@ class JobSpec(_Fields, frozen=True):
     active_deadline_seconds: _Seconds | None = None
     ttl_seconds_after_finished: _Count | None = None
     pod_failure_policy: FailurePolicy = msgspec.field(default_factory=FailurePolicy)
+    pod_replacement_policy: Literal["TerminatingOrFailed", "Failed"] = "TerminatingOrFailed"
     parallelism: _Count = 1
     completions: _Count | None = None
     completion_mode: Literal["NonIndexed", "Indexed"] = "NonIndexed"
@@ -136,10 +152,11 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Input(msgspec.Struct, frozen=True):
-    """The valid CronJobs, one error for each invalid one, and the number of other documents by kind."""
+    """The valid CronJobs, one error for each invalid one, warnings about the files, and the number of other documents by kind."""
 
     sources: list[Source] = []
     errors: list[str] = []
+    warnings: list[str] = []
     other_kinds: Counter[str] = msgspec.field(default_factory=Counter)
 
 
@@ -148,7 +165,10 @@ def read(paths: Iterable[str], terminal: Terminal) -> Input:
     result, first_seen = Input(), dict[tuple[str, str], str]()
     for path in paths:
         file_name = files.display_name(path)
-        for position, document in enumerate(_parse(files.read("FILE", path, terminal), file_name), start=1):
+        duplicates: list[str] = []
+        parsed = _parse(files.read("FILE", path, terminal), file_name, duplicates)
+        result.warnings.extend(f"{file_name}: {message}" for message in duplicates)
+        for position, document in enumerate(_with_template_objects(parsed, file_name), start=1):
             if not _is_cronjob(document):
                 kind = str(document.get("kind") or "without a kind")
                 result.other_kinds[f"{kind} of {document.get('apiVersion')}" if kind == "CronJob" else kind] += 1
@@ -168,9 +188,27 @@ def read(paths: Iterable[str], terminal: Terminal) -> Input:
     return result
 
 
-def _parse(data: bytes, file_name: str) -> list[dict[str, Any]]:
+def _with_template_objects(parsed: list[dict[str, Any]], file_name: str) -> Iterator[dict[str, Any]]:
+    """Replace each OpenShift Template with the objects that it contains."""
+    for document in parsed:
+        if document.get("kind") != "Template" or not isinstance(document.get("objects"), list):
+            yield document
+            continue
+        names = [item.get("name") for item in document.get("parameters") or () if isinstance(item, dict)]
+        for item in document["objects"]:
+            if not isinstance(item, dict):
+                continue
+            if _is_cronjob(item) and any(
+                f"${{{name}}}" in str(item) or f"${{{{{name}}}}}" in str(item) for name in names
+            ):
+                message = "a CronJob in this OpenShift Template uses parameters; import the output of `oc process -f`"
+                raise UsageError("", f"{file_name}: {message}")
+            yield item
+
+
+def _parse(data: bytes, file_name: str, duplicates: list[str]) -> list[dict[str, Any]]:
     try:
-        parsed = documents.parse(data, file_name)
+        parsed = documents.parse(data, file_name, duplicates)
     except UsageError as error:
         if _TEMPLATE_ACTION.search(data):
             raise UsageError(
@@ -225,7 +263,18 @@ def _to_source(where: str, document: dict[str, Any]) -> Source:
     except msgspec.ValidationError as error:
         message, _, path = str(error).partition(" - at `$")
         raise ManifestError(f"spec.jobTemplate.spec.template.spec{path.rstrip('`')}: {message}") from error
+    warnings += _misplaced_fields(cronjob.spec.job_template.spec.template.spec)
     return Source(where, cronjob, pod, warnings)
+
+
+def _misplaced_fields(spec: dict[str, Any]) -> Iterator[str]:
+    """Yield a warning for each field of a pod or container that Kubernetes 1.34 would reject."""
+    parts = [("", spec, _POD_FIELDS)]
+    for name in ("initContainers", "containers"):
+        parts += [(f".{name}[{index}]", item, _CONTAINER_FIELDS) for index, item in enumerate(spec.get(name, ()))]
+    for path, part, known in parts:
+        for key in sorted(part.keys() - known):
+            yield f"spec.jobTemplate.spec.template.spec{path}.{key}: is unknown here, so no run can start; move or remove it"
 
 
 def _drop_nulls(value: Any) -> Any:

@@ -58,9 +58,9 @@ def read(paths: Iterable[str], terminal: Terminal, convert: Callable[[Any], T]) 
     return entries
 
 
-def parse(data: bytes, source: str) -> list[Any]:
+def parse(data: bytes, source: str, duplicates: list[str] | None = None) -> list[Any]:
     """Return the documents in a file, with lists expanded and empty documents omitted. Raises UsageError if invalid."""
-    return list(_flatten(_parse(data, source)))
+    return list(_flatten(_parse(data, source, duplicates)))
 
 
 def reject_duplicates(entries: list[Entry[T]], kind: str, name_of: Callable[[T], str]) -> list[Entry[T]]:
@@ -109,11 +109,11 @@ def _flatten(document: Any) -> Iterator[Any]:
         yield document
 
 
-def _parse(data: bytes, source: str) -> Any:
+def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any:
     def check_keys(pairs: list[tuple[str, Any]]) -> None:
         for key, count in Counter(key for key, _ in pairs).items():
             if count > 1:
-                raise UsageError("FILE", f"{source}: duplicate key {key!r}; remove one of them")
+                raise UsageError("", f"{source}: duplicate key {key!r}; remove one of them")
 
     encoding = json.detect_encoding(data)
     try:
@@ -126,11 +126,11 @@ def _parse(data: bytes, source: str) -> Any:
         return msgspec.json.decode(data)
     except (msgspec.DecodeError, ValueError, RecursionError):
         try:
-            return yaml_loader.load_all(data)
+            return yaml_loader.load_all(data, duplicates)
         except ValueError as error:
             if len(values := _split_json(data.decode())) > 1:
                 return [_parse(value.encode(), source) for value in values]
-            raise UsageError("FILE", f"{source}: {error}") from error
+            raise UsageError("", f"{source}: {error}") from error
 
 
 def _split_json(text: str) -> list[str]:

@@ -22,11 +22,15 @@ _NUMBER: Final = re.compile(
 )
 
 
-def load_all(data: bytes) -> list[Any]:
-    """Parse every document in a file. Raises ValueError if the file is invalid or exceeds a limit."""
+def load_all(data: bytes, duplicates: list[str] | None = None) -> list[Any]:
+    """Parse every document in a file. Raises ValueError if the file is invalid or exceeds a limit.
+
+    If `duplicates` is given, a repeated key is reported there instead, and its last value applies as it does in Helm.
+    """
+    loader = type("_Loader", (_Loader,), {"duplicates": duplicates})
     try:
         _check_limits(data)
-        return list(yaml.load_all(data, _Loader))
+        return list(yaml.load_all(data, loader))
     except (yaml.YAMLError, RecursionError) as error:
         detail = " ".join(str(error).replace('in "<byte string>",', "at").split())
         raise ValueError(f"invalid YAML: {detail}") from error
@@ -60,6 +64,8 @@ def _check_limits(data: bytes) -> None:
 
 
 class _Loader(yaml.SafeLoader):
+    duplicates: list[str] | None = None
+
     def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
         # This runs before `<<` is expanded, so a key may still override a merged one.
         node = super().compose_mapping_node(anchor)
@@ -72,7 +78,10 @@ class _Loader(yaml.SafeLoader):
                 key = yaml.ScalarNode(f"{_TAG}str", json.dumps(self.construct_object(key)).strip('"'), key.start_mark)
                 node.value[index] = (key, value)
             if key.value in seen:
-                raise _error_at(key, f"duplicate key {key.value!r}; remove one of them")
+                # A repeated top-level key means that two documents lack a separator, so one of them would be lost.
+                if self.duplicates is None or not key.start_mark.column:
+                    raise _error_at(key, f"duplicate key {key.value!r}; remove one of them")
+                self.duplicates.append(str(_error_at(key, f"duplicate key {key.value!r}; its last value applies")))
             seen.add(key.value)
         return node
 

@@ -1,4 +1,4 @@
-"""Converts one CronJob to a JobScheduler, a Queue that keeps its history, and a pod handler for a WorkerPool."""
+"""Converts one CronJob to a JobScheduler that contains its pod, or to a JobScheduler, a Queue and a pool's handler."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import msgspec
 
 from anvilmq.cli.input.cronjob_files import FailureRule, Metadata, Source
 from anvilmq.cli.input.validation import API_VERSION
+from anvilmq.manifests import inline
 from anvilmq.manifests.specs import ManifestError
 
 Manifest = dict[str, Any]
@@ -16,11 +17,25 @@ Manifest = dict[str, Any]
 MAX_OVERLAPPING_RUNS: Final = 10
 """Each CronJob's share of its pool's concurrency. Its queue enforces the share, so that it cannot delay the others."""
 
+COMMON_DIFFERENCES: Final = {
+    "spec.suspend": "resuming never starts a run that was missed during the suspension",
+    "spec.timeZone": "a time that daylight saving skips runs right after the gap, and a repeated time runs once",
+    "spec.concurrencyPolicy": "with Allow, all runs that waited for a quota of Jobs or a policy start when it lifts",
+    "spec.jobTemplate.spec.template": "an attempt fails if its pod has not started within an hour",
+    "spec.jobTemplate.spec.backoffLimit": "unless it is 0, up to 10 evictions in each attempt do not count toward it",
+    "spec.jobTemplate.spec.podReplacementPolicy": "a replacement waits for the old pod, or for a minute after its grace period",
+    "spec.failedJobsHistoryLimit": "it counts the pods of attempts rather than of runs, but the log has every attempt",
+    "status": "kube-state-metrics has no kube_cronjob_* series for a JobScheduler, so alerts on them go silent",
+}
+"""The differences that apply to every import, by the CronJob's field."""
+
 _JOB: Final = "spec.jobTemplate.spec"
 _MAX_SECONDS: Final = 315_360_000
 _MAX_ATTEMPTS: Final = 1_000
 _MAX_SCHEDULE_LENGTH: Final = 100
-_DEFAULT_JOB_TTL_S: Final = 600
+_MAX_HISTORY: Final = 100_000
+_MAX_POD_HISTORY: Final = 1_000
+_MAX_DISRUPTIONS: Final = 999
 _START_TIMEOUT_S: Final = 3_600
 """A CronJob's pod can stay pending forever. This is long enough to add a node and pull a large image."""
 _BACKOFF: Final = {"type": "Exponential", "delaySeconds": 10, "maxDelaySeconds": 600, "jitterPercent": 0}
@@ -38,7 +53,7 @@ _PAYLOAD_REFERENCE: Final = re.compile(r"\$\(data[.)]")
 
 
 class Unsupported(Exception):
-    """The CronJob is valid, but a pool would not do the same work."""
+    """The CronJob is valid, but its replacement would not do the same work."""
 
 
 class Options(msgspec.Struct, frozen=True):
@@ -48,11 +63,13 @@ class Options(msgspec.Struct, frozen=True):
         time_zone: The zone of the CronJobs that set none.
         history: The number of runs to keep instead of each CronJob's limits.
         suspend: Whether to suspend every scheduler.
+        pool: The WorkerPool for the pods, or an empty string to put each pod into its scheduler.
     """
 
     time_zone: str = ""
     history: int | None = None
     suspend: bool = False
+    pool: str = ""
 
 
 class Conversion:
@@ -73,12 +90,15 @@ class Conversion:
         labels = self._spec.job_template.metadata.labels | self._job.template.metadata.labels
         self._kueue_labels = {key: value for key, value in labels.items() if key.startswith(_KUEUE_PREFIX)}
         self.name, self.namespace = self._metadata.name, self._metadata.namespace
-        self.queue_name = f"cronjob-{self.name}"
+        self.queue_name = inline.scheduler_queue(self.name)
         self.warnings = list(source.warnings)
         self._check_supported()
         self.scheduler = self._build_scheduler()
         self.queue = self._build_queue()
-        self.handler = self._build_handler()
+        pod_options = self._pod_options()
+        self.handler = {"name": self.name, "queues": [self.queue_name], **inline.POD_DEFAULTS, **pod_options}
+        if not options.pool:
+            self.scheduler["spec"]["jobTemplate"] |= pod_options
 
     def _warn(self, field: str, message: str) -> None:
         self.warnings.append(f"{field}: {message}")
@@ -101,7 +121,7 @@ class Conversion:
             if value != supported:
                 raise Unsupported(f"{_JOB}.{field}: is {value}, but a pod handler runs exactly one pod per attempt")
         if job.managed_by != "kubernetes.io/job-controller":
-            raise Unsupported(f"{_JOB}.managedBy: a pool cannot hand its Jobs to {job.managed_by}")
+            raise Unsupported(f"{_JOB}.managedBy: the runner cannot hand its Jobs to {job.managed_by}")
         for container in (*self._pod.init_containers, *self._pod.containers):
             for variable in container.env:
                 if _PAYLOAD_REFERENCE.search(variable.value):
@@ -117,6 +137,15 @@ class Conversion:
         spec["concurrencyPolicy"] = self._spec.concurrency_policy
         if (deadline := self._spec.starting_deadline_seconds) is not None:
             spec["startingDeadlineSeconds"] = self._clamp("spec.startingDeadlineSeconds", deadline, 1, _MAX_SECONDS)
+        if self._options.pool:
+            spec["waitingRuns"] = "Latest"
+        else:
+            history = self._options.history
+            limits = {
+                "completed": self._spec.successful_jobs_history_limit,
+                "failed": self._spec.failed_jobs_history_limit,
+            }
+            spec["history"] = {name: min(history or limit, _MAX_HISTORY) for name, limit in limits.items()}
         spec["jobTemplate"] = self._job_template()
         for owner in self._metadata.owner_references:
             self._warn(
@@ -144,20 +173,20 @@ class Conversion:
         never_starts = self._job.suspend and not self._kueue_labels
         if never_starts:
             self._warn(
-                f"{_JOB}.suspend", "a pool does not create suspended Jobs, so the scheduler is suspended instead"
+                f"{_JOB}.suspend", "the runner does not create suspended Jobs, so the scheduler is suspended instead"
             )
         return self._options.suspend or self._spec.suspend or never_starts
 
     def _job_template(self) -> Manifest:
         retries = self._clamp(f"{_JOB}.backoffLimit", self._job.backoff_limit, 0, _MAX_ATTEMPTS - 1)
-        template: Manifest = {"queue": self.queue_name, "name": self.name, "maxAttempts": retries + 1}
+        template: Manifest = {"queue": self.queue_name, "name": self.name} if self._options.pool else {}
+        template["maxAttempts"] = retries + 1
         if retries:
             template["backoff"] = dict(_BACKOFF)
-        if (deadline := self._job.active_deadline_seconds) is not None:
-            field = f"{_JOB}.activeDeadlineSeconds"
-            template["attemptTimeoutSeconds"] = self._clamp(field, deadline, 1, _MAX_SECONDS)
-            if retries:
-                self._warn(field, f"now limits each of the {retries + 1} attempts rather than the whole run")
+        if (ttl_s := self._job.ttl_seconds_after_finished) is not None and not (
+            self._options.pool or self._options.history
+        ):
+            template["ttlSecondsAfterFinished"] = min(ttl_s, _MAX_SECONDS)
         keeps_state = any("emptyDir" in volume or "ephemeral" in volume for volume in self._pod.volumes)
         has_several_containers = len(self._pod.containers) + len(self._pod.init_containers) > 1
         if retries and self._pod.restart_policy == "OnFailure" and (keeps_state or has_several_containers):
@@ -177,14 +206,30 @@ class Conversion:
         ):
             # A count of 0 would mean no limit.
             retention |= {count_field: limit, age_field: max_age_s} if limit else {age_field: 0}
-        spec = {"maxActive": MAX_OVERLAPPING_RUNS, "retention": retention}
+        spec = {"queueName": self.queue_name, "maxActive": MAX_OVERLAPPING_RUNS, "retention": retention}
         return manifest("Queue", self.queue_name, self.namespace, spec)
 
-    def _build_handler(self) -> Manifest:
-        handler: Manifest = {"name": self.name, "startTimeoutSeconds": 0 if self._kueue_labels else _START_TIMEOUT_S}
-        # No history limit applies to a pool's Jobs, so they would pile up if a longer TTL were carried over.
-        if (ttl_s := self._job.ttl_seconds_after_finished) is not None and ttl_s < _DEFAULT_JOB_TTL_S:
-            handler["ttlSecondsAfterFinished"] = ttl_s
+    def _pod_options(self) -> Manifest:
+        """Return the pod, and the options that differ from the defaults of a scheduler's own pod."""
+        job, rules = self._job, self._job.pod_failure_policy.rules
+        handler: Manifest = {"startTimeoutSeconds": 0} if self._kueue_labels else {}
+        if (deadline := job.active_deadline_seconds) is not None:
+            handler["activeDeadlineSeconds"] = self._clamp(f"{_JOB}.activeDeadlineSeconds", deadline, 1, _MAX_SECONDS)
+        if any(map(_ignores_disruptions, rules)):
+            handler["maxDisruptions"] = _MAX_DISRUPTIONS
+        elif not job.backoff_limit:
+            handler["maxDisruptions"] = 0
+        # Kubernetes defaults to Failed for a Job that has a podFailurePolicy.
+        if job.pod_replacement_policy == "Failed" or rules:
+            handler["lostPodTimeoutSeconds"] = 0
+        history = {
+            "succeeded": min(self._spec.successful_jobs_history_limit, _MAX_POD_HISTORY),
+            "failed": min(self._spec.failed_jobs_history_limit, _MAX_POD_HISTORY),
+        }
+        if job.ttl_seconds_after_finished is not None:
+            history["ttlSeconds"] = min(job.ttl_seconds_after_finished, _MAX_SECONDS)
+        if history != inline.POD_DEFAULTS["podHistory"]:
+            handler["podHistory"] = history
         if exit_codes := self._permanent_exit_codes():
             handler["permanentExitCodes"] = exit_codes
         if self._job.manual_selector:
@@ -199,7 +244,7 @@ class Conversion:
         pod = msgspec.structs.replace(pod, labels=pod.labels | self._kueue_labels)
         for field, on_job, carried in (("labels", job.labels, pod.labels), ("annotations", job.annotations, {})):
             if lost := sorted(key for key, value in on_job.items() if carried.get(key) != value):
-                self._warn(f"spec.jobTemplate.metadata.{field}", f"the pool's Jobs will not have {', '.join(lost)}")
+                self._warn(f"spec.jobTemplate.metadata.{field}", f"the Jobs will not have {', '.join(lost)}")
         return _labels_and_annotations(pod)
 
     def _permanent_exit_codes(self) -> list[int]:
@@ -209,7 +254,7 @@ class Conversion:
             field = f"{_JOB}.podFailurePolicy.rules[{index}]"
             if (requirement := rule.on_exit_codes) is None:
                 if not _ignores_disruptions(rule):
-                    self._warn(field, "has no equivalent; a disruption is retried without using an attempt")
+                    self._warn(field, "has no equivalent and is left out")
                 continue
             values = set(requirement.values)
             matched = unmatched & values if requirement.operator == "In" else unmatched - values

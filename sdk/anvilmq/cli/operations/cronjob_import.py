@@ -1,4 +1,4 @@
-"""Converts a set of CronJobs, groups their handlers into WorkerPools, and reports what was not carried over."""
+"""Converts a set of CronJobs, optionally groups their handlers into WorkerPools, and reports what was not carried over."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from anvilmq.cli import exits
 from anvilmq.cli.input import cronjob_files, files
 from anvilmq.cli.operations.cronjob_conversion import (
+    COMMON_DIFFERENCES,
     MAX_OVERLAPPING_RUNS,
     Conversion,
     Manifest,
@@ -30,13 +31,15 @@ _MAX_POOL_BYTES: Final = 200 << 10
 _Lint = Callable[[str, str], list[str]]
 
 
-def run(terminal: Terminal, paths: list[str], pool_name: str, options: Options) -> int:
+def run(terminal: Terminal, paths: list[str], options: Options) -> int:
     """Print the resources and return the exit code. Nothing is printed if any CronJob is invalid."""
     parsed = cronjob_files.read(paths, terminal)
     others = ", ".join(f"{count} {kind}" for kind, count in sorted(parsed.other_kinds.items()))
     if not parsed.sources and not parsed.errors:
         reason = f"only {others}" if others else "check the namespace and the command that produced it"
         raise exits.UsageError("FILE", f"no CronJobs in {', '.join(map(files.display_name, paths))}; {reason}")
+    for warning in parsed.warnings:
+        terminal.error(f"warning: {warning}")
     lint, errors = _load_lint(terminal, options.time_zone), list(parsed.errors)
     conversions: list[Conversion] = []
     for source in parsed.sources:
@@ -56,7 +59,16 @@ def run(terminal: Terminal, paths: list[str], pool_name: str, options: Options) 
     if errors:
         raise exits.CommandExit(exits.USAGE, "nothing was imported")
     is_unicode = terminal.stdout.encoding.lower().startswith("utf")
-    terminal.write(yaml_text.dump_manifests(_resources(conversions, pool_name), allow_unicode=is_unicode))
+    conversions.sort(key=lambda conversion: (conversion.namespace, conversion.name))
+    resources = _pooled(conversions, options.pool) if options.pool else (item.scheduler for item in conversions)
+    terminal.write(yaml_text.dump_manifests(resources, allow_unicode=is_unicode))
+    for field, difference in COMMON_DIFFERENCES.items() if conversions else ():
+        terminal.note(f"unlike a CronJob: {field}: {difference}")
+    if options.pool:
+        terminal.note(
+            f"applying this replaces every handler of an existing WorkerPool {options.pool}, and "
+            f"at most {MAX_OVERLAPPING_RUNS} runs of each CronJob can overlap"
+        )
     if without_zone := sum("timeZone" not in conversion.scheduler["spec"] for conversion in conversions):
         terminal.note(
             f"no time zone is set in {without_zone} of the CronJobs, so UTC applies; "
@@ -90,10 +102,10 @@ def _check_schedule(lint: _Lint, spec: Manifest) -> list[str]:
         raise ManifestError(f"spec.{'timeZone' if path.endswith('time_zone') else 'schedule'}: {message}") from error
 
 
-def _resources(conversions: list[Conversion], pool_name: str) -> Iterator[Manifest]:
+def _pooled(conversions: list[Conversion], pool_name: str) -> Iterator[Manifest]:
     """Yield each pool, followed by the queues and schedulers that depend on it."""
     by_namespace: defaultdict[str, list[Conversion]] = defaultdict(list)
-    for conversion in sorted(conversions, key=lambda conversion: (conversion.namespace, conversion.name)):
+    for conversion in conversions:
         by_namespace[conversion.namespace].append(conversion)
     for namespace, members in by_namespace.items():
         # kubectl may put resources without a namespace into one of the others, where the pool's name is taken.

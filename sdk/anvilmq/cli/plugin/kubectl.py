@@ -42,6 +42,11 @@ class Kubectl:
         command = self._command("auth", "can-i", verb, resource, *flags)
         return subprocess.run(command, capture_output=True, encoding="utf-8", check=False).stdout.startswith("yes")
 
+    def is_denied(self, verb: str, resource: str) -> bool:
+        """Return whether the user is known to lack a permission. Unlike `can`, this shows kubectl's prompts."""
+        command = self._command("auth", "can-i", verb, resource)
+        return subprocess.run(command, stdout=subprocess.PIPE, encoding="utf-8", check=False).stdout.startswith("no")
+
     def secret(self, name: str, *, optional: bool = False) -> dict[str, str]:
         """Return the decoded values of a Secret."""
         data = self.get(f"secret/{name}", optional=optional).get("data", {})

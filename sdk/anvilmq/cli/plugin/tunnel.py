@@ -19,6 +19,7 @@ POD: Final = "pod/anvilmq-0"
 _SERVICE: Final = "service/anvilmq"
 _BINDING: Final = "anvilmq-binding"
 _ADMIN: Final = "anvilmq-admin"
+_VIEWER: Final = "anvilmq-viewer"
 
 
 @contextmanager
@@ -26,13 +27,16 @@ def open_tunnel(kubectl: Kubectl, terminal: Terminal, options: Connection) -> It
     """Forward a port to the broker, and fill in the credentials that the command line does not provide."""
     if options.url:
         raise exits.UsageError("--url", "the plugin finds the broker itself; use -n, or run anvilmq without kubectl")
-    binding = kubectl.secret(_BINDING)
+    # The first request must be able to show a login prompt, so it cannot be one whose errors are hidden.
+    viewer = kubectl.secret(_VIEWER, optional=True) if kubectl.is_denied("get", f"secret/{_BINDING}") else {}
+    binding = viewer or kubectl.secret(_BINDING)
+    fallback = "the read-only token" if viewer else "the application token, which has fewer permissions"
     if not binding.keys() >= {"uri", "host", "port", "token"}:
         raise kubectl.no_broker()
     if not options.token_file:
         token = kubectl.secret(_ADMIN, optional=True).get("token")
         if not token:
-            terminal.note(f"cannot read secret/{_ADMIN}; using the application token, which has fewer permissions")
+            terminal.note(f"cannot read secret/{_ADMIN}; using {fallback}")
         options = replace(options, token=token or binding["token"])
     # Replicas have no fixed names. Naming the pod where possible needs fewer permissions.
     target = _SERVICE if binding.get("store") == "postgres" else POD

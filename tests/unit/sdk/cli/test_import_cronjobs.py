@@ -1,6 +1,7 @@
 """The `import cronjobs` command."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -39,28 +40,30 @@ def spec_of(result, kind):
 
 
 def handler_of(result):
-    (handler,) = spec_of(result, "WorkerPool")["handlers"]
-    return handler
+    return spec_of(result, "JobScheduler")["jobTemplate"]
 
 
 def exit_rule(action, operator, *values, **fields):
     return {"action": action, "onExitCodes": {"operator": operator, "values": values, **fields}}
 
 
-def test_output_can_be_linted_but_not_applied_without_its_pool(shell):
+def test_output_can_be_linted_but_only_kubectl_can_apply_it(shell):
     output = run(shell, cronjob()).out
-    linted = shell.run("schedule lint -", stdin=output)
-    assert (linted.code, linted.lines) == (0, ["stdin (3): report: ok"])
-    assert "the WorkerPool was not checked" in linted.err
+    assert shell.run("schedule lint -", stdin=output).lines == ["stdin: report: ok"]
     assert shell.run("schedule lint -", stdin=output.replace("0 2 * * *", "0 25 * * *")).code == 1
-    assert shell.run("schedule lint -", stdin=output.replace("kind: Queue", "kind: Qeueu")).code == 1
-    assert shell.run("schedule apply -", stdin=output).code == 2
+    applied = shell.run("schedule apply -", stdin=output)
+    assert (applied.code, "use kubectl apply" in applied.err) == (2, True)
+    pooled = run(shell, cronjob(), options="--pool cronjobs").out
+    assert "the WorkerPool was not checked" in shell.run("schedule lint -", stdin=pooled).err
+    assert shell.run("schedule lint -", stdin=pooled.replace("kind: Queue", "kind: Qeueu")).code == 1
 
 
-def test_kubectl_output_is_converted_without_warnings_or_a_broker(shell):
+def test_each_cronjob_becomes_one_resource_without_a_broker(shell):
     result = shell.run("import cronjobs", stdin=SAMPLE)
-    assert (result.code, result.err, shell.connections) == (0, "imported 2 of 2 CronJobs\n", [])
-    clean, export = of_kind(result, "JobScheduler")
+    *differences, summary = result.err.splitlines()
+    assert (result.code, summary, shell.connections) == (0, "imported 2 of 2 CronJobs", [])
+    assert all(line.startswith("unlike a CronJob: ") for line in differences)
+    clean, export = yaml_loader.load_all(result.out.encode())
     assert export["metadata"] == {
         "name": "export",
         "namespace": "shop",
@@ -72,38 +75,79 @@ def test_kubectl_output_is_converted_without_warnings_or_a_broker(shell):
         "timeZone": "Europe/Berlin",
         "concurrencyPolicy": "Forbid",
         "startingDeadlineSeconds": 600,
+        "history": {"completed": 5, "failed": 2},
         "jobTemplate": {
-            "queue": "cronjob-export",
-            "name": "export",
             "maxAttempts": 3,
             "backoff": {"type": "Exponential", "delaySeconds": 10, "maxDelaySeconds": 600, "jitterPercent": 0},
+            "maxDisruptions": 999,
+            "lostPodTimeoutSeconds": 0,
+            "podHistory": {"succeeded": 5, "failed": 2},
+            "permanentExitCodes": [2, 42],
+            "pod": {
+                "metadata": {"labels": {"app": "export"}},
+                "spec": ITEMS[0]["spec"]["jobTemplate"]["spec"]["template"]["spec"],
+            },
         },
     }
-    assert (clean["spec"]["suspend"], clean["spec"]["jobTemplate"]) == (
-        True,
-        {"queue": "cronjob-clean.up", "name": "clean.up", "maxAttempts": 1, "attemptTimeoutSeconds": 900},
-    )
-    assert [queue["spec"]["retention"] for queue in of_kind(result, "Queue")] == [
-        {"maxCompleted": 3, "completedSeconds": 120, "maxFailed": 1, "failedSeconds": 120},
-        {"maxCompleted": 5, "completedSeconds": TEN_YEARS_S, "maxFailed": 2, "failedSeconds": TEN_YEARS_S},
-    ]
-    pool = spec_of(result, "WorkerPool")
-    assert (pool["queues"], pool["concurrency"]) == (["cronjob-clean.up", "cronjob-export"], 20)
-    assert pool["handlers"][0]["ttlSecondsAfterFinished"] == 120
-    assert pool["handlers"][1] == {
-        "name": "export",
-        "startTimeoutSeconds": 3_600,
-        "permanentExitCodes": [2, 42],
-        "pod": {
-            "metadata": {"labels": {"app": "export"}},
-            "spec": ITEMS[0]["spec"]["jobTemplate"]["spec"]["template"]["spec"],
-        },
+    assert clean["spec"]["jobTemplate"] | {"pod": None} == {
+        "maxAttempts": 1,
+        "ttlSecondsAfterFinished": 120,
+        "activeDeadlineSeconds": 900,
+        "maxDisruptions": 0,
+        "podHistory": {"succeeded": 3, "failed": 1, "ttlSeconds": 120},
+        "pod": None,
     }
     assert "- |\n" in result.out, "a script keeps its line breaks"
 
 
-def test_broker_accepts_the_schedulers_and_queues(shell, broker):
-    result = shell.run("import cronjobs", stdin=SAMPLE)
+def test_pool_form_binds_each_handler_and_queue(shell):
+    result = shell.run("import cronjobs --pool cronjobs", stdin=SAMPLE)
+    assert "replaces every handler of an existing WorkerPool cronjobs" in result.err
+    pool, queues = spec_of(result, "WorkerPool"), ["cronjob-clean.up", "cronjob-export"]
+    assert (pool["queues"], pool["concurrency"]) == (queues, 20)
+    assert [handler["queues"] for handler in pool["handlers"]] == [[queue] for queue in queues]
+    assert [queue["spec"]["queueName"] for queue in of_kind(result, "Queue")] == queues
+    assert [queue["spec"]["retention"] for queue in of_kind(result, "Queue")] == [
+        {"maxCompleted": 3, "completedSeconds": 120, "maxFailed": 1, "failedSeconds": 120},
+        {"maxCompleted": 5, "completedSeconds": TEN_YEARS_S, "maxFailed": 2, "failedSeconds": TEN_YEARS_S},
+    ]
+
+
+def test_guide_lists_exactly_the_differences_that_the_importer_reports(shell):
+    rules = [exit_rule("Ignore", "In", 3)]
+    job = {"backoffLimit": 5_000, "suspend": True, "manualSelector": True, "podFailurePolicy": {"rules": rules}}
+    unusual = cronjob(
+        schedule="@every 90m",
+        startingDeadlineSeconds=0,
+        metadata={"ownerReferences": [{"kind": "Backup", "name": "db"}]},
+        job_metadata={"labels": {"a": "b"}, "annotations": {"a": "b"}},
+        job=job | {"activeDeadlineSeconds": 0},
+        pod={"restartPolicy": "OnFailure", "volumes": [{"name": "v", "emptyDir": {}}]},
+    )
+    errors = shell.run("import cronjobs", stdin=json.dumps(unusual)).err
+    paths = re.findall(r"^(?:warning: stdin: report|unlike a CronJob): (\S+?)(?:\.rules\S+)?:", errors, re.MULTILINE)
+    guide = (Path(__file__).parents[4] / "docs" / "howto" / "migrate-cronjobs.md").read_text(encoding="utf-8")
+    section = guide.partition("## Differences")[2].partition("\n## ")[0]
+    listed = re.findall(r"`(\w+)`", " ".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)))
+    assert set(listed) == {path.rpartition(".")[2] for path in paths}
+
+
+def test_repeated_key_gets_a_warning_and_its_last_value_applies(shell):
+    text = yaml.safe_dump(cronjob()).replace("  schedule:", "  schedule: '@daily'\n  schedule:")
+    result = shell.run("import cronjobs -q", stdin=text)
+    assert spec_of(result, "JobScheduler")["schedule"] == "0 2 * * *"
+    assert re.fullmatch(r"warning: stdin: line \d+: duplicate key 'schedule'; its last value applies\n", result.err)
+
+
+def test_openshift_template_is_searched_unless_it_needs_processing(shell):
+    template = {"kind": "Template", "objects": [cronjob()], "parameters": [{"name": "WHEN"}]}
+    assert spec_of(run(shell, template), "JobScheduler")["schedule"] == "0 2 * * *"
+    result = run(shell, template | {"objects": [cronjob(schedule="${WHEN}")]})
+    assert (result.code, "oc process" in result.err) == (2, True)
+
+
+def test_broker_accepts_the_schedulers_and_queues_of_the_pool_form(shell, broker):
+    result = shell.run("import cronjobs --pool cronjobs", stdin=SAMPLE)
     for command, kind in (("queue", "Queue"), ("schedule", "JobScheduler")):
         applied = shell.run(f"{command} apply -", stdin=json.dumps(of_kind(result, kind)))
         assert applied.code == 0, applied.err
@@ -210,7 +254,7 @@ def test_command_does_not_wait_for_a_terminal(shell):
 )
 def test_cronjob_that_would_do_different_work_is_left_out(shell, fields, cause):
     result = run(shell, cronjob("other", job={"parallelism": 3, "completions": 1}), cronjob(**fields))
-    assert (result.code, handler_of(result)["name"]) == (1, "other")
+    assert result.code == 1
     assert [scheduler["metadata"]["name"] for scheduler in of_kind(result, "JobScheduler")] == ["other"]
     assert "report: not imported" in result.err
     assert cause in result.err
@@ -224,10 +268,11 @@ def test_cronjob_that_would_do_different_work_is_left_out(shell, fields, cause):
         ({"startingDeadlineSeconds": 0}, "0 becomes 1"),
         ({"concurencyPolicy": "Forbid"}, "did you mean concurrencyPolicy?"),
         ({"metadata": {"ownerReferences": [{"kind": "Backup", "name": "db"}]}}, "Backup db manages this CronJob"),
-        ({"job_metadata": {"labels": {"app": "shop"}}}, "labels: the pool's Jobs will not have app"),
-        ({"job_metadata": {"annotations": {"note": "a"}}}, "annotations: the pool's Jobs will not have note"),
+        ({"job_metadata": {"labels": {"app": "shop"}}}, "labels: the Jobs will not have app"),
+        ({"job_metadata": {"annotations": {"note": "a"}}}, "annotations: the Jobs will not have note"),
         ({"job": {"backoffLimit": 5_000}}, "5000 becomes 999"),
-        ({"job": {"activeDeadlineSeconds": 60}}, "each of the 7 attempts"),
+        ({"pod": {"backoffLimit": 1}}, "template.spec.backoffLimit: is unknown here"),
+        ({"pod": {"containers": [CONTAINER | {"volumes": []}]}}, "containers[0].volumes: is unknown here"),
         ({"job": {"suspend": True}}, "the scheduler is suspended instead"),
         ({"job": {"manualSelector": True}}, "manualSelector: has no equivalent"),
         ({"job": {"selector": {"matchLabels": {"a": "b"}}}}, "spec.jobTemplate.spec.selector: has no equivalent"),
@@ -276,10 +321,13 @@ def test_kueue_can_hold_a_pod_indefinitely(shell):
     assert "suspend" not in spec_of(result, "JobScheduler")
 
 
-def test_history_limit_of_zero_keeps_nothing_and_a_long_ttl_does_not_keep_pods(shell):
-    result = run(shell, cronjob(successfulJobsHistoryLimit=0, job={"ttlSecondsAfterFinished": 86_400}))
+def test_history_limit_of_zero_keeps_nothing(shell):
+    result = run(
+        shell, cronjob(successfulJobsHistoryLimit=0, job={"ttlSecondsAfterFinished": 86_400}), options="--pool p"
+    )
     assert spec_of(result, "Queue")["retention"] == {"completedSeconds": 0, "maxFailed": 1, "failedSeconds": 86_400}
-    assert "ttlSecondsAfterFinished" not in handler_of(result)
+    (handler,) = spec_of(result, "WorkerPool")["handlers"]
+    assert handler["podHistory"] == {"succeeded": 0, "failed": 1, "ttlSeconds": 86_400}
 
 
 def test_options_set_the_pool_history_and_suspension(shell):
@@ -296,6 +344,7 @@ def test_pools_never_share_a_name_or_exceed_their_limits(shell):
         cronjob(),
         *(cronjob(f"job-{number}", metadata={"namespace": "many"}) for number in range(65)),
         *(cronjob(name, metadata={"namespace": "large"}, pod=large) for name in "ab"),
+        options="--pool cronjobs",
     )
     pools = [(*pool["metadata"].values(), len(pool["spec"]["queues"])) for pool in of_kind(result, "WorkerPool")]
     assert pools == [
