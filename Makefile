@@ -168,7 +168,11 @@ docs: $(STAMP) ## Build the manual into build/docs and check its links
 e2e-cluster: $(STAMP) ## Run the Kubernetes tests on a kind cluster
 	@PYTHONSAFEPATH= PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m tests.e2e.kubernetes $(ARGS)
 
-.PHONY: pod-disruptions upgrade-first-release
+.PHONY: twins pod-disruptions upgrade-first-release
+twins: ## Compare CronJobs with their imports under every fault on a kind cluster (e2e-cluster omits the slow ones)
+	@ANVILMQ_TEST_CAUSE_SECONDS=60 $(MAKE) e2e-cluster \
+		ARGS="-rP tests/e2e/kubernetes/test_twins.py tests/e2e/kubernetes/long_twins.py $(ARGS)"
+
 pod-disruptions: ## Disrupt 50 running pod jobs on a kind cluster (e2e-cluster uses 4)
 	@ANVILMQ_TEST_POD_JOBS=50 $(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/test_pool_disruptions.py $(ARGS)"
 

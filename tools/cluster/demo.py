@@ -79,7 +79,7 @@ def _tour(listener: socket.socket) -> None:
 def _schedule() -> None:
     _heading("1 of 4: A schedule")
     _say(
-        "A JobScheduler adds a job on a cron schedule, and a WorkerPool runs each job in a pod of any image. This is "
+        "A JobScheduler runs a pod of any image on a cron schedule, like a CronJob. This is "
         "examples/kubernetes/hello.yaml, with a local image and a run every 15 seconds."
     )
     _apply((examples.DIRECTORY / "hello.yaml").read_text().replace('"* * * * *"', '"*/15 * * * * *"'))
@@ -111,22 +111,21 @@ def _failure() -> None:
     _say("This monthly export has a mistake. It needs a variable that the manifest does not set.")
     _apply((MANIFESTS / "demo-failure.yaml").read_text())
     job_id = _start_now("invoices")
-    with _waiting("Waiting for both attempts to fail (about 20 seconds)"):
+    with _waiting("Waiting for both attempts to fail (about 30 seconds)"):
         _wait_for_failure(job_id)
     _say("To find the cause, list the errors, and then read the job's log.")
     _show("anvilmq", "job", "errors")
     _show("anvilmq", "job", "logs", job_id)
     _say("Set the variable, and retry the job.")
-    path = "/spec/handlers/0/pod/spec/containers/0/env"
+    path = "/spec/jobTemplate/pod/spec/containers/0/env"
     patch = [{"op": "add", "path": path, "value": [{"name": "BUCKET", "value": "s3://invoices"}]}]
-    _show("patch", "workerpool", "billing", "--type=json", "--patch", json.dumps(patch))
-    with _waiting("Waiting for the pool to use the new manifest"):
-        _kubectl.wait("--for=jsonpath={.status.observedGeneration}=2", "workerpool/billing")
-        _kubectl("rollout", "status", "deployment", "--selector=anvilmq.io/pool=billing", _WAIT)
+    _show("patch", "jobscheduler", "invoices", "--type=json", "--patch", json.dumps(patch))
+    with _waiting("Waiting for the operator to check the new pod"):
+        _kubectl.wait("--for=jsonpath={.status.observedGeneration}=2", "jobscheduler/invoices")
     _show("anvilmq", "job", "retry", job_id)
     with _waiting("Waiting for the job"):
         _run("anvilmq", "job", "wait", job_id, _WAIT)
-    _show("anvilmq", "job", "list", "--queue=billing")
+    _show("anvilmq", "job", "list", "--scheduler=invoices")
 
 
 @contextmanager

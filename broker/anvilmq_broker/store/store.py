@@ -111,7 +111,7 @@ class SqlStore:
     def scheduler_results(self, limit: int) -> list[tuple[str, int, int, int]]:
         return list(self._require_open().run("oldest_scheduler_results", limit))
 
-    def blocked_jobs(self, low: int = 0, high: int = 2**62) -> list[Blocked]:
+    def blocked_jobs(self, low: int = 0, high: int = 2**53 - 1) -> list[Blocked]:
         rows = self._require_open().run("blocked_jobs", low, high, protocol.MAX_BLOCKED_JOBS)
         return [
             Blocked(JobRef(number, created_ms), self.cache.queue_names[queue_id], scheduler or "", *details)

@@ -66,3 +66,10 @@ def handlers(kind: str, name: str, spec: Mapping[str, Any]) -> Iterator[dict[str
         if job and job.keys() & {"pod", "http"}:
             options = {key: job[key] for key in ("pod", "http", *POD_OPTIONS) if key in job}
             yield {"name": job_name, "queues": [queue], **(POD_DEFAULTS if "pod" in job else {}), **options}
+
+
+def require_none(document: Mapping[str, Any]) -> None:
+    """Raise ManifestError if a valid manifest or bare spec has a handler, which only the operator can run."""
+    spec = document.get("spec", document)
+    if any(any(handlers(kind, "", spec)) for kind in ("JobScheduler", "FlowTemplate")):
+        raise specs.ManifestError("a job with a pod or http needs the operator; use kubectl apply")

@@ -1,6 +1,7 @@
 """`anvilmq worker exec` and `anvilmq worker http`, with a real broker, real commands and a real HTTP server."""
 
 import json
+import os
 import signal
 import sys
 import threading
@@ -57,6 +58,8 @@ class Server(BaseHTTPRequestHandler):
 @pytest.fixture(scope="module")
 def app(broker, tmp_path_factory):
     commands = Commands(broker.url, tmp_path_factory.mktemp("runners"))
+    (commands.directory / "netrc").write_text("machine 127.0.0.1 login user password secret\n")
+    commands.environment["NETRC"] = str(commands.directory / "netrc")
     commands.environment |= {"ANVILMQ_TOKEN": "secret-token", "no_proxy": "127.0.0.1"}
     (commands.directory / "headers.txt").write_bytes(b"\xef\xbb\xbfAuthorization: Bearer a:b\r\n\r\n")
     with ThreadingHTTPServer(("127.0.0.1", 0), Server) as server:
@@ -65,7 +68,7 @@ def app(broker, tmp_path_factory):
         try:
             with (
                 commands.start("worker", "exec", "--queues=exec", "--permanent-exit-code=64", "--", "sh", "-c", SCRIPT),
-                commands.start("worker", "http", "--queues=http", "--header=@headers.txt", url),
+                commands.start("worker", "http", "--queues=http", "--header=@headers.txt", "--retry-status=422", url),
                 Anvil(broker.url) as connection,
             ):
                 yield connection
@@ -144,7 +147,9 @@ def test_huge_output_is_truncated_to_fit(app, queue, name):
     assert 255 << 10 < len(stored(app, handle).result) <= 256 << 10
     *output, note = log(app, handle)
     assert note == "the result was truncated to 256 KiB"
-    assert output == ([str(number) for number in range(99_002, 100_001)] if queue == "exec" else [])
+    if queue == "exec":
+        assert (output[:100], output[-1]) == ([str(number) for number in range(1, 101)], "100000")
+        assert "lines were omitted" in output[100]
 
 
 def test_process_that_outlives_its_command_does_not_hold_up_the_job(app):
@@ -172,7 +177,9 @@ def test_request_has_the_job_details_and_only_the_configured_headers(app):
     assert not {"x-admin", "authorization"} & sent.keys()
 
 
-@pytest.mark.parametrize(("status", "attempts"), [(302, 1), (400, 1), (404, 1), (408, 2), (429, 2), (503, 2)])
+@pytest.mark.parametrize(
+    ("status", "attempts"), [(302, 1), (400, 1), (404, 1), (403, 2), (408, 2), (425, 2), (422, 2), (503, 2)]
+)
 def test_only_transient_statuses_are_retried(app, status, attempts):
     reply = {"status": status, "headers": {"Retry-After": "0", "Location": "/other"}, "body": "no\nluck"}
     job = failed(app, app.ref("http", "reply").add_sync(reply, max_attempts=2))
@@ -187,10 +194,49 @@ def test_only_transient_statuses_are_retried(app, status, attempts):
     ids=range(3),
 )
 def test_retry_after_sets_the_delay(app, value, delay_s):
-    handle = app.ref("http", "reply").add_sync({"status": 429, "headers": {"Retry-After": value}})
+    handle = app.ref("http", "reply").add_sync({"status": 503, "headers": {"Retry-After": value}})
     wait_until(lambda: handle.state_sync() == "delayed")
     job = stored(app, handle)
     assert job.due_at_ms - job.attempts[0].ended_at_ms == delay_s * 1_000
+
+
+def test_job_without_a_payload_sends_valid_json_and_large_headers_are_accepted(app):
+    request = job_service_pb2.AddJobRequest(job=types_pb2.JobSpec(queue="http", name="echo"))
+    job_id = app.client.call(job_service_pb2.AddJobResponse, request).result().job_id
+    assert app.ref("http", "echo").handle(job_id).result_sync(timeout=WAIT) == {}
+    reply = {"headers": {"Link": "x" * 20_000}, "body": "fine"}
+    assert app.ref("http", "reply").add_sync(reply, max_attempts=1).result_sync(timeout=WAIT) == "fine"
+
+
+def test_rate_limited_endpoint_receives_every_job_without_using_attempts(app, commands):
+    """ANVILMQ_TEST_HTTP_JOBS=200 runs this at full size, which takes about a minute."""
+    accepted, lock = [], threading.Lock()
+
+    class Limited(Server):
+        def do_PUT(self):
+            self.rfile.read(int(self.headers["Content-Length"]))
+            with lock:
+                now = time.monotonic()
+                is_accepted = sum(now - at < 1 for at, _ in accepted) < 5
+                if is_accepted:
+                    accepted.append((now, self.headers["AnvilMQ-Job-Id"]))
+            self.send_response(204 if is_accepted else 429)
+            self.send_header("Retry-After", "1")
+            self.end_headers()
+
+    count = int(os.environ.get("ANVILMQ_TEST_HTTP_JOBS", "15"))
+    handles = [app.ref("limited", "notify").add_sync(number, max_attempts=1) for number in range(count)]
+    commands.environment["no_proxy"] = "127.0.0.1"
+    with ThreadingHTTPServer(("127.0.0.1", 0), Limited) as server:
+        threading.Thread(target=server.serve_forever).start()
+        url = f"http://127.0.0.1:{server.server_port}/"
+        try:
+            with commands.start("worker", "http", "--queues=limited", "--method=PUT", "--request-timeout=1m", url):
+                for handle in handles:
+                    handle.result_sync(timeout="100s")
+        finally:
+            server.shutdown()
+    assert sorted(job_id for _, job_id in accepted) == [handle.id for handle in handles]
 
 
 def test_unreachable_url_fails_with_its_cause_and_other_names_are_released(app, commands):

@@ -60,3 +60,12 @@ async def test_selection_and_payload_editing(site, page):
     await press(page, "Save and retry")
     await shows(page, "#toast", "The job will run again.")
     assert (await site.job(third)).data == b'{"order": 2}'
+
+
+@pytest.mark.parametrize("status", [401, 403])
+async def test_page_reloads_when_a_proxy_asks_the_user_to_sign_in_again(site, page, status):
+    await sign_in(page, "/queues")
+    await page.route(
+        "**/queues", lambda route: route.fulfill(status=status, content_type="text/html", body="<h1>SSO</h1>")
+    )
+    await expect(page.locator("h1")).to_have_text("SSO", timeout=30_000)

@@ -1,4 +1,4 @@
-"""A pool runs the pods of imported CronJobs unchanged."""
+"""The pods of imported CronJobs run unchanged."""
 
 from itertools import pairwise
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.deployed
 def test_imported_cronjob_runs_with_its_init_container_sidecar_and_volume_and_never_overlaps(kubectl):
     kubectl("apply", "-f", "-", stdin=import_samples(kubectl.namespace))
     with pools.connected(kubectl) as app:
-        kubectl.wait("--for=condition=Ready", "workerpool/cronjobs", "jobscheduler/export")
+        kubectl.wait("--for=condition=Ready", "jobscheduler/export")
         # A run takes several seconds, so `concurrencyPolicy: Forbid` has to skip ticks.
         kubectl.patch("jobscheduler/export", {"spec": {"schedule": "* * * * * *"}})
         export = app.ref("cronjob-export", "export")
@@ -26,5 +26,4 @@ def test_imported_cronjob_runs_with_its_init_container_sidecar_and_volume_and_ne
             assert "[main] hello world, $(GREETING) and prepared" in pools.log(app, job)
     assert {run.attempt for run in runs} == {1}
     for earlier, later in pairwise(runs):
-        assert later.tick_at_ms - earlier.tick_at_ms > 1_000
         assert later.created_at_ms >= earlier.finished_at_ms

@@ -122,10 +122,12 @@ def test_failures_report_their_real_cause(app, shared):
     wait_until(lambda: not shared.list("jobs,pods", selector), "the Jobs are deleted")
 
 
-def test_log_keeps_the_end_of_a_flood_of_output(app):
+def test_log_keeps_the_end_and_marks_the_gap_in_a_flood_of_output(app):
     handle = app.ref("tasks", "flood").add_sync(None)
     handle.result_sync(timeout=WAIT)
-    assert pools.log(app, handle) == [str(number) for number in range(19_001, 20_001)]
+    log = pools.log(app, handle)
+    assert log[-500:] == [str(number) for number in range(19_501, 20_001)]
+    assert any("lines were omitted" in line for line in log)
 
 
 def test_next_job_in_a_group_waits_for_the_pod_of_a_cancelled_job(app, shared):

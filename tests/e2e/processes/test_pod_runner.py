@@ -3,12 +3,13 @@
 import asyncio
 import contextlib
 import itertools
+import re
 
 import pytest
 
-from anvilmq import Anvil, JobFailed
+from anvilmq import Anvil, JobFailed, exponential, fixed
 from anvilmq._worker import dispatcher
-from anvilmq_operator.pools import Handler, Pool, RunnerConfig
+from anvilmq_operator.pools import Handler, HandlerOwner, PodHistory, Pool, RunnerConfig
 from anvilmq_operator.render import attempt
 from anvilmq_operator.runner import cleanup, cluster, pod_attempt, program
 from anvilmq_operator.settings import Access
@@ -18,6 +19,7 @@ from tests.unit.operator_.fake_api import serving
 
 TEMPLATE = {"spec": {"containers": [{"name": "main", "image": "example"}]}}
 WAIT = "60s"
+RUNNING, SOON, LONG_AGO = {"running": {}}, "2999-01-01T00:00:00Z", "2020-01-01T00:00:00Z"
 
 
 @pytest.fixture(scope="module")
@@ -43,15 +45,34 @@ class Rig:
     def jobs(self):
         return [item for (kind, _, _), item in self.api.objects.items() if kind == "Job"]
 
-    def set_pod(self, job, phase, state):
+    def set_pod(self, job, phase, state, **more_metadata):
         name = job["metadata"]["name"]
-        metadata = {"name": f"{name}-pod", "labels": job["metadata"]["labels"] | {attempt.JOB_NAME: name}}
+        metadata = {
+            "name": f"{name}-pod",
+            "labels": job["metadata"]["labels"] | {attempt.JOB_NAME: name},
+        } | more_metadata
         status = {"phase": phase, "containerStatuses": [{"name": "main", "state": state}]}
         self.api.put("Pod", {"metadata": metadata, "spec": TEMPLATE["spec"], "status": status})
 
     def complete(self, job, message):
         self.set_pod(job, "Succeeded", {"terminated": {"exitCode": 0, "message": message}})
         self.api.put("Job", job | {"status": {"conditions": [{"type": "Complete", "status": "True"}]}})
+
+    def fail(self, job):
+        self.set_pod(job, "Failed", {"terminated": {"exitCode": 1}})
+        self.api.put("Job", job | {"status": {"conditions": [{"type": "Failed", "status": "True"}]}})
+
+    async def next_job(self, *known):
+        names = [item["metadata"]["name"] for item in known]
+        return (await until(lambda: [item for item in self.jobs() if item["metadata"]["name"] not in names]))[0]
+
+    async def until_blocked(self, handle, reason):
+        async def blocked():
+            request = job_service_pb2.GetJobRequest(job_id=handle.id)
+            report = (await self.app.client.call(job_service_pb2.GetJobResponse, request)).job.blocked
+            return report.reason == reason and (report.message or "-")
+
+        return await until(blocked)
 
     async def log(self, handle):
         request = job_service_pb2.ListJobLogsRequest(job_id=handle.id)
@@ -65,7 +86,7 @@ async def rig(broker, request, tmp_path, monkeypatch):
     monkeypatch.setattr(pod_attempt, "STARTING_RECHECK_S", 0.05)
     (tmp_path / "token").write_text("runner-token")
     async with serving() as api, Anvil(broker.url) as app:
-        yield Rig(api, app, broker.url, request.node.name, tmp_path)
+        yield Rig(api, app, broker.url, re.sub(r"\W", "_", request.node.name)[:120], tmp_path)
 
 
 async def until(predicate):
@@ -89,11 +110,150 @@ async def test_api_server_outage_uses_no_attempt_and_is_logged(rig):
     assert "waiting for the Kubernetes API: 503" in (await rig.log(handle))[0]
 
 
-async def test_rejected_job_fails_the_attempt_with_the_cause(rig):
-    rig.api.fail(403, "exceeded quota: jobs", method="POST", kind="Job")
+@pytest.mark.parametrize(
+    ("code", "message"),
+    [(403, "exceeded quota: jobs"), (422, "policy denied request"), (500, "failed calling webhook")],
+)
+async def test_refused_job_is_reported_and_created_later_without_using_an_attempt(rig, code, message):
+    rig.api.fail(code, message, times=100_000, method="POST", kind="Job")
     async with rig.runner():
-        with pytest.raises(JobFailed, match="Kubernetes rejected the request: exceeded quota: jobs"):
+        handle = await rig.add(None, max_attempts=1)
+        assert message in await rig.until_blocked(handle, "JobRefused")
+        rig.api.stop_failing()
+        job = await rig.next_job()
+        await rig.until_blocked(handle, "")
+        rig.complete(job, "done")
+        assert await handle.result(timeout=WAIT) == "done"
+
+
+@pytest.mark.parametrize(
+    ("code", "options", "error"),
+    [
+        (422, {}, "Kubernetes rejected the request: no"),
+        (403, {"start_timeout_seconds": 1}, "did not start within 1 seconds: Kubernetes refused"),
+        (403, {"active_deadline_seconds": 1}, "exceeded its deadline of 1 seconds"),
+    ],
+)
+async def test_invalid_job_fails_at_once_and_a_refused_one_at_its_limit(rig, code, options, error):
+    rig.api.fail(code, "no", times=100_000, method="POST", kind="Job")
+    async with rig.runner(**options):
+        with pytest.raises(JobFailed, match=error):
             await (await rig.add(None, max_attempts=1)).result(timeout=WAIT)
+
+
+async def test_denied_read_does_not_end_a_running_attempt(rig):
+    async with rig.runner():
+        handle = await rig.add(None, max_attempts=1)
+        job = await rig.next_job()
+        rig.api.fail(403, "forbidden", times=100_000, method="GET", kind="Job", name=job["metadata"]["name"])
+        await rig.until_blocked(handle, "KubernetesUnavailable")
+        rig.api.stop_failing()
+        rig.complete(job, "done")
+        assert await handle.result(timeout=WAIT) == "done"
+    assert not [write for write in rig.api.writes() if write.startswith("DELETE")]
+
+
+async def test_disrupted_pod_is_replaced_after_it_stops_whatever_its_exit_code_but_only_so_often(rig):
+    async with rig.runner(max_disruptions=1):
+        handle = await rig.add(None, max_attempts=1)
+        first = await rig.next_job()
+        rig.set_pod(first, "Running", RUNNING, deletionTimestamp=SOON)
+        await rig.until_blocked(handle, "PodTerminating")
+        assert len(rig.jobs()) == 1
+        rig.complete(first, "half done")
+        second = await rig.next_job(first)
+        rig.set_pod(second, "Running", RUNNING, deletionTimestamp=LONG_AGO)
+        with pytest.raises(JobFailed, match="was deleted before it finished"):
+            await handle.result(timeout=WAIT)
+
+
+async def test_retry_waits_for_the_pod_of_a_deleted_job(rig):
+    async with rig.runner():
+        handle = await rig.add(None)
+        first = await rig.next_job()
+        rig.api.drop("Job", first["metadata"]["name"])
+        rig.set_pod(first, "Running", RUNNING)
+        await rig.until_blocked(handle, "PodTerminating")
+        assert not rig.jobs()
+        rig.set_pod(first, "Failed", {"terminated": {"exitCode": 137}})
+        assert (await rig.next_job())["metadata"]["labels"][attempt.ATTEMPT] == "2"
+
+
+@pytest.mark.parametrize(
+    ("policy", "deadline", "waits"), [("allow", SOON, False), ("forbid", SOON, True), ("forbid", LONG_AGO, False)]
+)
+async def test_next_run_waits_only_for_a_pod_that_it_must_not_overlap_and_that_is_not_lost(
+    rig, policy, deadline, waits
+):
+    await rig.app.schedule(
+        rig.queue, rig.app.ref(rig.queue, "work").spec(None), cron="@manual", concurrency_policy=policy
+    )
+    async with rig.runner():
+        cancelled = await rig.app.trigger(rig.queue)
+        first = await rig.next_job()
+        await cancelled.cancel()
+        await until(lambda: not rig.jobs())
+        rig.set_pod(first, "Running", RUNNING, deletionTimestamp=deadline)
+        handle = await rig.app.trigger(rig.queue)
+        if waits:
+            await rig.until_blocked(handle, "PodTerminating")
+        else:
+            assert (await rig.next_job())["metadata"]["labels"]["anvilmq.io/handler"] == "work"
+
+
+async def test_deadline_covers_all_attempts(rig):
+    async with rig.runner(active_deadline_seconds=600):
+        handle = await rig.add(None, max_attempts=5, backoff=exponential("400s", max="1h", jitter=0))
+        first = await rig.next_job()
+        assert 500 < first["spec"]["activeDeadlineSeconds"] <= 600
+        rig.fail(first)
+        await until(lambda: handle_is(handle, "delayed"))
+        await handle.promote()
+        rig.fail(await rig.next_job(first))
+        with pytest.raises(JobFailed, match="no retry fits into the deadline of 600 seconds: container main"):
+            await handle.result(timeout=WAIT)
+
+
+async def handle_is(handle, state):
+    return await handle.state() == state
+
+
+async def test_only_the_latest_failed_job_is_kept_and_it_has_no_ttl(rig):
+    async with rig.runner(pod_history=PodHistory(succeeded=0, failed=1)):
+        handle = await rig.add(None, backoff=fixed("0"))
+        seen = []
+        for finish in (rig.fail, rig.fail, lambda job: rig.complete(job, "done")):
+            seen.append(await rig.next_job(*seen))
+            finish(seen[-1])
+        await handle.result(timeout=WAIT)
+        await until(lambda: [item["metadata"]["name"] for item in rig.jobs()] == [seen[1]["metadata"]["name"]])
+    assert "ttlSecondsAfterFinished" not in rig.jobs()[0]["spec"]
+
+
+async def test_managed_handler_uses_the_latest_template_and_stops_when_its_job_is_deleted(rig):
+    owner = {"kind": "JobScheduler", "name": "nightly", "uid": "owner-uid"}
+    edited = {"spec": {"containers": [{"name": "main", "image": "edited"}]}}
+    async with rig.runner(owner=HandlerOwner(**owner)):
+        spec = {"queues": [rig.queue], "handlers": [{"name": "work", "pod": edited, "owner": owner}]}
+        rig.api.put("WorkerPool", {"metadata": {"name": "batch"}, "spec": spec})
+        handle = await rig.add(None, max_attempts=3)
+        job = await rig.next_job()
+        assert job["spec"]["template"]["spec"]["containers"][0]["image"] == "edited"
+        assert owner.items() <= job["metadata"]["ownerReferences"][0].items()
+        rig.api.drop("Job", job["metadata"]["name"])
+        with pytest.raises(JobFailed, match="was deleted"):
+            await handle.result(timeout=WAIT)
+    assert not rig.jobs()
+
+
+async def test_bound_handler_does_not_serve_the_pools_other_queues(rig, broker, tmp_path):
+    queues = (rig.queue, f"{rig.queue}-other")
+    config = RunnerConfig(Pool("shop", "batch", "uid"), queues, 4, (Handler("work", TEMPLATE, queues=queues[:1]),))
+    access = Access(rig.api.url, tmp_path / "token", tmp_path / "ca.crt")
+    async with Anvil(broker.url) as app, program.running(app, config, access):
+        handle = await rig.app.ref(queues[1], "work").add(None)
+        await until(lambda: handle_is(handle, "delayed"))
+    assert not rig.jobs()
 
 
 async def test_job_without_a_pod_fails_with_its_warning_event_and_is_deleted(rig):

@@ -57,7 +57,7 @@ def test_metrics_cover_a_bounded_number_of_schedulers(schedules, store, monkeypa
         schedules.define(name)
     schedules.trigger("c")
     store.settle(complete(store.start()))
-    successes, _ = scheduler_metrics.snapshot(store.store)
+    successes, *_ = scheduler_metrics.snapshot(store.store)
     assert {tuple(sample.labels): sample.value for sample in successes.samples} == {
         ("c",): store.now_ms / 1000,
         ("b",): 0,

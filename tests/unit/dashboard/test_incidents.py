@@ -106,6 +106,25 @@ async def test_token_is_accepted_only_from_the_trusted_proxy(site, network, stat
         )
 
 
+@pytest.mark.parametrize(
+    ("network", "groups", "account"),
+    [
+        ("127.0.0.0/8", "staff, developers", "viewer (read-only)"),
+        ("127.0.0.0/8", "developers,sre", "admin"),
+        ("127.0.0.0/8", "staff", None),
+        ("192.0.2.0/24", "sre", None),
+    ],
+)
+async def test_first_matching_group_from_the_trusted_proxy_selects_the_token(site, tmp_path, network, groups, account):
+    tokens = [("sre", tmp_path / "admin"), ("developers", tmp_path / "viewer")]
+    for _, path in tokens:
+        path.write_text(f"{path.name}-token\n")
+    proxy = TrustedProxy([ipaddress.ip_network(network)], group_tokens=tokens)
+    async with server.serve(server.listen(port=0), site.settings, proxy=proxy) as url, http_client(url) as http:
+        response = await http.get("/", headers={"x-forwarded-groups": groups})
+        assert account in text_of(response) if account else response.status_code == 303
+
+
 async def test_strict_rate_limit_is_set_and_shown(site):
     await site.add("mail")
     form = dict(re.findall(r'name="(\w+)" value="(\w+)"', (await site.http.post("/edit/queue?id=mail")).text))

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from anvilmq_operator import conditions
 from anvilmq_operator.plan import attempts
 from anvilmq_operator.pools import Handler, Pool, RunnerConfig
 from anvilmq_operator.render import attempt as render
@@ -79,8 +80,9 @@ def test_job_never_retries_or_expires_by_itself_and_keeps_its_arguments():
 
 @pytest.mark.parametrize("handler", ["Send E-Mail!", "日本", "x" * 128, "a" * 19 + "-b"])
 def test_job_names_are_valid_and_differ_after_a_manual_retry(handler):
-    names = {AttemptId(ATTEMPT.job_id, 1_000, starts).job_name(handler) for starts in (0, 1, 9_999_999)}
-    assert len(names) == 3
+    ids = [AttemptId(ATTEMPT.job_id, 1_000, starts) for starts in (0, 1, 9_999_999)]
+    names = {item.job_name(handler, replacement) for item in ids for replacement in (0, 999)}
+    assert len(names) == 6
     assert all(re.fullmatch(r"[a-z0-9][a-z0-9-]{0,61}[a-z0-9]", name) for name in names)
 
 
@@ -123,11 +125,10 @@ def exited(code):
         ),
         ([pod("Failed", init=exited(2))], "container init of pod p exited with code 2"),
         ([pod("Failed", reason="Evicted", main=exited(137))], "pod p failed: Evicted"),
-        ([], "the pod was deleted before it finished"),
     ],
 )
 def test_failure_names_the_container_that_caused_it(pods, summary):
-    assert attempts.failure({}, pods).summary == summary
+    assert attempts.failure(pods).summary == summary
 
 
 def test_slow_init_container_does_not_count_toward_the_start_timeout():
@@ -135,10 +136,55 @@ def test_slow_init_container_does_not_count_toward_the_start_timeout():
     assert attempts.is_starting(pod("Pending", sidecar={"running": {}}, init=exited(0)))
 
 
-def test_start_timeout_for_a_replacement_begins_once_the_evicted_pod_has_terminated():
-    evicted = [{"type": "DisruptionTarget", "status": "True"}]
-    assert attempts.current_pod([pod("Running", conditions=evicted)]) is not None
-    assert attempts.current_pod([pod("Failed", conditions=evicted)]) is None
+EVICTED = [
+    {"type": "DisruptionTarget", "status": "True", "reason": "Drain", "lastTransitionTime": "2027-01-15T07:00:05Z"}
+]
+
+
+def deleting(live):
+    live["metadata"] |= {"deletionTimestamp": "2027-01-15T07:00:35Z", "deletionGracePeriodSeconds": 30}
+    return live
+
+
+def ended_at(second):
+    return {"terminated": {"exitCode": 0, "finishedAt": f"2027-01-15T07:00:0{second}Z"}}
+
+
+@pytest.mark.parametrize(
+    ("live", "description"),
+    [
+        (pod("Running", conditions=EVICTED), ""),
+        (deleting(pod("Running", conditions=EVICTED)), "pod p was evicted (Drain)"),
+        (deleting(pod("Running")), "pod p was deleted"),
+        (pod("Succeeded", main=ended_at(6), conditions=EVICTED), "pod p was evicted (Drain)"),
+        (deleting(pod("Succeeded", main=ended_at(4), conditions=EVICTED)), ""),
+        (deleting(pod("Succeeded", main=ended_at(4))), ""),
+    ],
+)
+def test_pod_is_disrupted_only_if_it_was_stopped_before_it_had_finished(live, description):
+    assert attempts.disruption({}, [live]) == description
+
+
+@pytest.mark.parametrize(("timeout_s", "late_s", "must_wait"), [(60, 59, True), (60, 60, False), (0, 86_400, True)])
+def test_pod_is_given_up_after_its_deletion_deadline(timeout_s, late_s, must_wait):
+    now_ms = conditions.parse_ms("2027-01-15T07:00:35Z") + late_s * 1_000
+    assert attempts.may_be_running(deleting(pod("Running")), timeout_s, now_ms) is must_wait
+
+
+def test_failed_container_beside_a_running_one_and_a_silent_node_are_reported():
+    live = pod("Running", main=exited(3))
+    live["spec"]["containers"].append({"name": "proxy"})
+    live["status"]["containerStatuses"].append({"name": "proxy", "state": {"running": {}}})
+    message = "container main of pod p exited with code 3, but proxy is still running"
+    assert attempts.running_problem(live) == ("ContainerFailed", message)
+    silent = [{"type": "Ready", "status": "False"}, {"type": "ContainersReady", "status": "True"}]
+    assert attempts.running_problem(pod("Running", main={"running": {}}, conditions=silent))[0] == "NodeNotReady"
+    assert attempts.running_problem(pod("Running", main={"running": {}})) is None
+
+
+def test_readable_labels_are_valid():
+    labels = render.readable_labels("etl/Send mail!", "q:" + "x" * 126, None)
+    assert labels == {"anvilmq.io/handler": "etl-Send-mail", "anvilmq.io/queue": "q-" + "x" * 61}
 
 
 def test_runner_config_is_stable_and_round_trips():

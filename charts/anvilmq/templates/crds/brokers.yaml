@@ -851,6 +851,8 @@ spec:
                 x-kubernetes-validations:
                 - rule: '!has(self.tokenHeader) || has(self.trustedProxies)'
                   message: tokenHeader requires trustedProxies
+                - rule: '!has(self.groupTokens) || has(self.trustedProxies)'
+                  message: groupTokens requires trustedProxies
                 properties:
                   enabled:
                     type: boolean
@@ -881,7 +883,7 @@ spec:
                     pattern: ^(/[A-Za-z0-9_~-][A-Za-z0-9._~-]*)+$
                   trustedProxies:
                     type: array
-                    description: Networks of authenticating proxies that send each user's broker token in a header.
+                    description: Networks of authenticating proxies that send each user's token or groups in a header.
                     minItems: 1
                     maxItems: 16
                     x-kubernetes-list-type: set
@@ -890,6 +892,31 @@ spec:
                       description: A network in CIDR notation, such as 10.0.3.0/24.
                       maxLength: 49
                       format: cidr
+                  groupsHeader:
+                    type: string
+                    description: Header in which a trusted proxy lists the user's groups. Defaults to X-Forwarded-Groups.
+                    maxLength: 128
+                    pattern: ^[A-Za-z0-9-]+$
+                  groupTokens:
+                    type: array
+                    description: Tokens for the groups that a trusted proxy reports. The first match applies.
+                    maxItems: 32
+                    x-kubernetes-list-type: atomic
+                    items:
+                      type: object
+                      description: A group and its token.
+                      required: [group, secretName]
+                      properties:
+                        group:
+                          type: string
+                          description: Name of the group.
+                          maxLength: 256
+                          pattern: ^[^,$\x00-\x1f]+$
+                        secretName:
+                          type: string
+                          description: Secret whose `token` key holds the group's token, such as anvilmq-viewer.
+                          minLength: 1
+                          maxLength: 253
                   tokenHeader:
                     type: string
                     description: Header in which a trusted proxy sends the token. Defaults to Authorization.

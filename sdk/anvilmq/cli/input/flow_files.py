@@ -5,7 +5,7 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq.cli.input import validation
-from anvilmq.manifests import convert
+from anvilmq.manifests import convert, inline
 from anvilmq.manifests.specs import ManifestError, TemplateSpec
 from anvilmq_proto.v1.flow_template_service_pb2 import FlowTemplate
 from anvilmq_proto.v1.types_pb2 import FlowNode
@@ -29,6 +29,7 @@ def to_template(document: Any) -> FlowTemplate:
 def to_tree(document: Any) -> FlowNode:
     """Convert a document for `flow add`, which needs no name and allows no parameters."""
     template = _parse(document)
+    inline.require_none(document)
     if template.parameters:
         raise ManifestError("params: not supported by `flow add`; use `flow template apply` and then `flow run`")
     return template.root

@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 from msgspec import inspect
 
 from anvilmq._codec import option_values
+from anvilmq.manifests import inline
 from anvilmq.manifests.specs import JobTemplate, ManifestError, When
 from anvilmq_proto.v1.types_pb2 import JobSpec
 
@@ -78,6 +79,8 @@ def check_name(name: str, path: str = "name") -> None:
 
 def check_job(job: JobTemplate | JobSpec, path: str) -> None:
     """Check a job's queue, name and payload."""
+    if isinstance(job, JobTemplate):
+        job = inline.resolve(job, "derived", "derived", path)
     check_name(job.queue, f"{path}.queue")
     if not option_values.is_job_name(job.name):
         raise ManifestError(f"{path}.name: {job.name!r} must be 1-128 bytes without control characters")

@@ -9,6 +9,7 @@ from anvilmq import errors
 from anvilmq.cli import exits
 from anvilmq.cli.input.documents import Entry
 from anvilmq.cli.output.messages import describe_error
+from anvilmq.manifests import inline
 from anvilmq.manifests.specs import ManifestError
 
 if TYPE_CHECKING:
@@ -36,8 +37,12 @@ async def apply(
     """
     valid: list[tuple[Entry[T], T]] = []
     for entry in entries:
-        if isinstance(entry.value, ManifestError):
-            cli.terminal.error(f"error: {entry.where}: {entry.value}")
+        try:
+            if isinstance(entry.value, ManifestError):
+                raise entry.value
+            inline.require_none(entry.document)
+        except ManifestError as error:
+            cli.terminal.error(f"error: {entry.where}: {error}")
         else:
             valid.append((entry, entry.value))
     if len(valid) < len(entries):

@@ -28,9 +28,14 @@ def import_samples(namespace, *options):
 
 
 def test_imported_resources_match_the_crds(shared):
-    manifests = import_samples(shared.namespace)
-    accepted = shared("apply", "--dry-run=server", "--validate=strict", "-o", "name", "-f", "-", stdin=manifests)
-    assert accepted.split() == [
+    def accepted(*options):
+        manifests = import_samples(shared.namespace, *options)
+        return shared(
+            "apply", "--dry-run=server", "--validate=strict", "-o", "name", "-f", "-", stdin=manifests
+        ).split()
+
+    assert accepted() == ["jobscheduler.anvilmq.io/clean.up", "jobscheduler.anvilmq.io/export"]
+    assert accepted("--pool=cronjobs") == [
         "workerpool.anvilmq.io/cronjobs",
         "queue.anvilmq.io/cronjob-clean.up",
         "jobscheduler.anvilmq.io/clean.up",

@@ -1,0 +1,90 @@
+"""Who can run a pod from a JobScheduler or a FlowTemplate, who can read its log, and how charts share a namespace."""
+
+import json
+
+import pytest
+import yaml
+
+from tests.e2e.kubernetes import pools, resources
+from tests.e2e.kubernetes.waiting import wait_until
+from tools.cluster.commands import run
+
+pytestmark = pytest.mark.deployed
+
+
+def pod(script):
+    return {"spec": {"containers": [pools.container(script)], "terminationGracePeriodSeconds": 1}}
+
+
+def template(job):
+    return resources.resource(
+        "FlowTemplate", "example", {"steps": [{"name": "a", "signal": {}}, {"name": "b", "job": job}]}
+    )
+
+
+def plugin(kubectl, *args):
+    return run("kubectl", "anvilmq", *args, "-n", kubectl.namespace).strip()
+
+
+def test_only_a_user_who_can_create_pools_can_add_or_change_a_handler(shared):
+    def is_allowed(user, manifest):
+        result = shared.run("apply", f"--as={user}", "--dry-run=server", "-f", "-", stdin=json.dumps(manifest))
+        assert not result.returncode or "permission to create workerpools" in result.stderr, result.stderr
+        return not result.returncode
+
+    for user, more in (("planner", ""), ("owner", ",workerpools")):
+        shared("create", "role", user, "--verb=get,create,patch", f"--resource=jobschedulers,flowtemplates{more}")
+        shared("create", "rolebinding", user, f"--role={user}", f"--user={user}")
+    for job in ({"pod": pod("true")}, {"http": {"url": "http://shop/"}}):
+        for manifest in (resources.scheduler(jobTemplate=job), template(job)):
+            assert (is_allowed("planner", manifest), is_allowed("owner", manifest)) == (False, True)
+    assert is_allowed("planner", resources.scheduler())
+    assert is_allowed("planner", template(resources.JOB))
+    existing = resources.scheduler("existing", jobTemplate={"pod": pod("true")})
+    shared.apply(existing)
+    assert not is_allowed("planner", existing | {"spec": existing["spec"] | {"schedule": "* * * * *"}})
+    assert is_allowed("planner", existing | {"metadata": {"name": "existing", "labels": {"team": "a"}}})
+
+
+def test_charts_are_upgraded_and_removed_independently_and_a_viewer_can_only_read(shared, tmp_path):
+    def install(name, script):
+        directory = tmp_path / name
+        (directory / "templates").mkdir(parents=True, exist_ok=True)
+        (directory / "Chart.yaml").write_text(f"{{apiVersion: v2, name: {name}, version: 1.0.0}}")
+        scheduler = resources.scheduler(name, jobTemplate={"pod": pod(script), "maxAttempts": 1})
+        (directory / "templates" / "scheduler.yaml").write_text(yaml.safe_dump(scheduler))
+        run("helm", "upgrade", "--install", name, directory, f"--namespace={shared.namespace}", "--wait")
+
+    def as_viewer(*args):
+        return plugin(shared, "--as=viewer", *args)
+
+    install("long", "echo started; sleep 900")
+    install("short", "echo first")
+    with pools.connected(shared) as app:
+        running = app.trigger_sync("long")
+        wait_until(lambda: "started" in pools.log(app, running), "the long job has started", 240)
+        (before,) = shared.list("pods", "anvilmq.io/scheduler=long")
+
+        install("short", "echo second")
+        upgraded = app.trigger_sync("short")
+        upgraded.result_sync(timeout=pools.WAIT)
+        shared("create", "rolebinding", "viewer", "--clusterrole=anvilmq-job-viewer", "--user=viewer")
+        assert "second" in as_viewer("job", "logs", upgraded.id)
+        for change in (("schedule", "run", "short"), ("add", "cronjob-short", "short"), ("job", "cancel", running.id)):
+            with pytest.raises(Exception, match="scope"):
+                as_viewer(*change)
+
+        run("helm", "uninstall", "short", f"--namespace={shared.namespace}")
+        shared.apply(template({"pod": pod("echo 7 > /dev/termination-log")}))
+        shared.apply(resources.run())
+        shared.wait("--for=jsonpath={.status.flowId}", "flowrun/example")
+        plugin(shared, "flow", "approve", shared.get("flowrun/example")["status"]["flowId"], "a")
+        shared.wait("--for=condition=Succeeded", "flowrun/example")
+        wait_until(lambda: running.state_sync() == "active", "the new runner has adopted the long job")
+        (after,) = shared.list("pods", "anvilmq.io/scheduler=long")
+        assert (after["metadata"]["uid"], after["status"]["phase"]) == (before["metadata"]["uid"], "Running")
+        assert pools.stored(app, running).attempt == 1
+
+        run("helm", "uninstall", "long", f"--namespace={shared.namespace}")
+        wait_until(lambda: not shared.list("pods", "anvilmq.io/scheduler"), "the charts' pods are gone")
+        wait_until(lambda: running.state_sync() in ("cancelled", "failed"), "the long job has ended")

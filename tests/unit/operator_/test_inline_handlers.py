@@ -1,0 +1,179 @@
+"""Pods and HTTP requests inside JobSchedulers and FlowTemplates, and the health that their runs report."""
+
+import msgspec
+import pytest
+
+from anvilmq.admin import Admin
+from anvilmq_common import tokens_file
+from anvilmq_operator import conditions, model
+from anvilmq_operator.controllers.context import HEALTH
+from anvilmq_operator.pools import MANAGED_POOL, RunnerConfig
+from anvilmq_operator.render import tokens
+from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, types_pb2, worker_service_pb2
+from tests.unit.operator_.harness import NAMESPACE, make_scheduler
+
+SCHEDULER, POOL = "JobScheduler", "WorkerPool"
+RUNNER = f"anvilmq-pool-{MANAGED_POOL}"
+
+
+def pod(image):
+    return {"spec": {"containers": [{"name": "main", "image": image}]}}
+
+
+@pytest.fixture(autouse=True)
+async def ready(harness):
+    await harness.broker_ready()
+
+
+@pytest.fixture
+def admin(harness):
+    return Admin(harness.link._loopback)
+
+
+async def apply(harness, name, image="v1", **spec):
+    harness.api.put(SCHEDULER, make_scheduler(name, **{"jobTemplate": {"pod": pod(image)}, **spec}))
+    await harness.converge(SCHEDULER, name)
+    await harness.settle(within_s=1.5)
+
+
+def images(harness):
+    handlers = harness.api.get(POOL, MANAGED_POOL)["spec"]["handlers"]
+    return {item["name"]: item["pod"]["spec"]["containers"][0]["image"] for item in handlers}
+
+
+def served(harness, deployment=RUNNER):
+    annotations = harness.api.get("Deployment", deployment)["spec"]["template"]["metadata"]["annotations"]
+    return {item.name: item.queues for item in RunnerConfig.decode(annotations["anvilmq.io/runner-config"]).handlers}
+
+
+async def trigger(admin, name):
+    return (await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name=name))).job_id
+
+
+async def check_health(harness, name):
+    await harness.work(model.Key(HEALTH, NAMESPACE, ""))
+    await harness.settle(within_s=1.5)
+    return harness.reason(SCHEDULER, name, "RunsHealthy"), harness.status(SCHEDULER, name).get("problem", "")
+
+
+async def test_resources_share_one_runner_and_editing_a_pod_does_not_replace_it(harness):
+    await apply(harness, "a")
+    steps = [{"name": "load", "job": {"pod": pod("etl")}}, {"name": "mail", "job": {"queue": "mail", "name": "send"}}]
+    harness.api.put("FlowTemplate", {"metadata": {"name": "etl"}, "spec": {"steps": steps}})
+    await harness.converge("FlowTemplate", "etl")
+    await harness.settle(within_s=1.5)
+    assert served(harness) == {"a": ("cronjob-a",), "etl/load": ("flowtemplate-etl",)}
+    assert harness.status("FlowTemplate", "etl")["queues"] == ["flowtemplate-etl", "mail"]
+    spec = (await harness.scheduler("a")).spec
+    assert (spec.job.queue, spec.job.name, spec.job.policy.keep_failed, spec.latest_waits) == (
+        "cronjob-a",
+        "a",
+        20,
+        True,
+    )
+    harness.api.forget()
+    await apply(harness, "a", "v2")
+    assert images(harness) == {"a": "v2", "etl/load": "etl"}
+    assert f"PATCH Deployment/{RUNNER}" not in harness.api.writes()
+
+
+async def test_invalid_edit_affects_only_its_owner_and_keeps_the_previous_pod(harness):
+    await apply(harness, "a")
+    await apply(harness, "b")
+    harness.api.fail(422, 'Pod "x" is invalid: spec.containers[0].image: bad', method="POST", kind="Pod")
+    await apply(harness, "a", "broken")
+    await harness.reconciler.resync.sync_namespace(NAMESPACE)
+    await harness.settle()
+    message = conditions.find(harness.status(SCHEDULER, "a"), "Ready")["message"]
+    assert message == "spec.jobTemplate.pod: spec.containers[0].image: bad (generation 1 is still running)"
+    assert (harness.reason(SCHEDULER, "a"), harness.reason(SCHEDULER, "b")) == ("InvalidTemplate", "Applied")
+    assert images(harness) == {"a": "v1", "b": "v1"}
+
+
+async def test_policy_that_denies_the_pod_does_not_stop_the_schedule(harness):
+    harness.api.fail(403, "violates PodSecurity", method="POST", kind="Pod")
+    await apply(harness, "a")
+    assert (harness.reason(SCHEDULER, "a"), "RequestDenied" in harness.api.events()) == ("Applied", True)
+
+
+async def test_deleting_a_resource_cancels_its_runs_and_the_last_one_removes_the_pool(harness, admin):
+    await apply(harness, "a")
+    await apply(harness, "b")
+    runs = [await trigger(admin, name) for name in "ab"]
+    await harness.delete(SCHEDULER, "a")
+    await harness.settle()
+    jobs = [(await admin.get_job(job_service_pb2.GetJobRequest(job_id=run))).job for run in runs]
+    assert [job.state for job in jobs] == [types_pb2.JOB_STATE_CANCELLED, types_pb2.JOB_STATE_WAITING]
+    assert images(harness) == {"b": "v1"}
+    harness.api.drop(SCHEDULER, "b")  # The operator misses this deletion.
+    await harness.reconciler.resync.sync_namespace(NAMESPACE)
+    await harness.settle()
+    assert not harness.api.has(POOL, MANAGED_POOL)
+
+
+async def test_deleted_pool_is_restored(harness):
+    await apply(harness, "a")
+    await harness.delete(POOL, MANAGED_POOL)
+    await harness.settle()
+    assert images(harness) == {"a": "v1"}
+
+
+async def test_handlers_are_off_without_the_policy_and_a_users_pool_is_not_overwritten(harness):
+    harness.api.put(POOL, {"metadata": {"name": MANAGED_POOL}, "spec": {"queues": ["q"], "image": "i", "app": "a:b"}})
+    await apply(harness, "a")
+    assert harness.reason(SCHEDULER, "a") == "NameConflict"
+    harness.ctx.managed_pools._settings = msgspec.structs.replace(harness.ctx.settings, inline_handlers=False)
+    await apply(harness, "b")
+    assert harness.reason(SCHEDULER, "b") == "HandlersDisabled"
+    assert [item.name for item in await harness.definitions()] == ["a"]
+
+
+async def test_earlier_import_is_bound_to_its_queues_and_gives_up_those_that_are_imported_again(harness):
+    spec = {"queues": ["cronjob-a", "cronjob-b"], "handlers": [{"name": name, "pod": pod("old")} for name in "ab"]}
+    harness.api.put(POOL, {"metadata": {"name": "cronjobs"}, "spec": spec})
+    await harness.converge(POOL, "cronjobs")
+    assert served(harness, "anvilmq-pool-cronjobs") == {"a": ("cronjob-a",), "b": ("cronjob-b",)}
+    await apply(harness, "a")
+    assert served(harness, "anvilmq-pool-cronjobs") == {"b": ("cronjob-b",)}
+    await apply(harness, "b")
+    assert harness.api.get("Deployment", "anvilmq-pool-cronjobs")["spec"]["replicas"] == 0
+
+
+async def test_missing_runner_blocked_run_and_broker_outage_are_reported_between_resyncs(harness, admin):
+    await apply(harness, "a")
+    await trigger(admin, "a")
+    reason, problem = await check_health(harness, "a")
+    assert (reason, problem.startswith("the runner is not ready")) == ("NoWorker", True)
+
+    worker = worker_service_pb2.WorkerIdentity(worker_id="w")
+    claim = worker_service_pb2.ClaimJobsRequest(worker=worker, queues=["cronjob-a"], max_jobs=1)
+    (job,) = (await admin.claim_jobs(claim)).deliveries
+    for cause in ("exceeded quota", "secret not found"):
+        blocked = types_pb2.Blocked(reason="PodNotStarting", message=cause)
+        lease = {"job_id": job.job_id, "lease_token": job.lease_token}
+        await admin.report_progress(worker_service_pb2.ReportProgressRequest(**lease, blocked=blocked))
+        assert await check_health(harness, "a") == ("RunBlocked", f"PodNotStarting: {cause} (job {job.job_id})")
+
+    overdue_ms = conditions.parse_ms(harness.status(SCHEDULER, "a")["overdueTime"])
+    assert harness.reason(SCHEDULER, "a", "Overdue") == "OnTime"
+    harness.pod_ready(ready=False)
+    await harness.broker_status()
+    harness.clock.advance(max(0, overdue_ms - harness.clock.wall_ms()))
+    assert (await check_health(harness, "a"))[0] == "BrokerNotReady"
+    assert harness.reason(SCHEDULER, "a", "Overdue") == "Overdue"
+    harness.reconciler.resync._measure()
+    assert (
+        'overdue_timestamp_seconds{scheduler="a",scheduler_namespace="shop"}' in harness.ctx.telemetry.text().decode()
+    )
+
+
+async def test_viewer_token_can_only_read_and_is_added_without_losing_comments(harness):
+    file = "# Ours.\n- {name: admin, token: aaaa, scopes: [{scope: admin}]}\n- {name: binding, token: bbbb, scopes: [{scope: read}]}\n"
+    harness.api.get("Secret", "anvilmq-admin")["data"] = tokens.encoded({"token": "aaaa", "tokens.yaml": file})
+    harness.api.get("Secret", "anvilmq-binding")["data"] |= tokens.encoded({"token": "bbbb"})
+    await harness.broker_status()
+    text = tokens.decoded(harness.api.get("Secret", "anvilmq-admin"), "tokens.yaml")
+    viewer = tokens_file.parse(text)[-1]
+    assert text.startswith(file)
+    assert viewer.token == tokens.decoded(harness.api.get("Secret", "anvilmq-viewer"), "token")
+    assert [grant.scope for grant in viewer.scopes] == ["read"]
