@@ -18,6 +18,7 @@ from kubernetes import client, config
 
 from anvilmq import Anvil
 from anvilmq.handles import Handle
+from anvilmq_operator.pools import MANAGED_POOL
 from bench import report
 from tests.e2e.kubernetes import pools, resources
 from tests.e2e.kubernetes.waiting import wait_until
@@ -30,11 +31,13 @@ ABOUT = "Pod handlers beside native CronJobs and Jobs, waking from zero, and a r
 _CLOCK = pools.container("date +%s.%N")
 _TEMPLATE = {"spec": {"containers": [_CLOCK], "restartPolicy": "Never"}}
 _SCHEDULER_SECOND = 30
+_MEMORY_COLUMNS = [report.Column("VmRSS", "RSS, MiB"), report.Column("VmHWM", "peak RSS, MiB")]
 _RUNNER_STATUS = "cat $(grep -l '^Name:.python3' /proc/[0-9]*/status)"
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--pods", type=int, default=100, help="pods for the memory measurement (default 100)")
+    parser.add_argument("--schedulers", type=int, default=200, help="scheduled pods that share a runner (default 200)")
 
 
 def run(options: argparse.Namespace) -> list[report.Result]:
@@ -52,6 +55,7 @@ def run(options: argparse.Namespace) -> list[report.Result]:
                     _start_latency(kubectl, app, options.runs),
                     _wake(kubectl, app, options.runs),
                     _memory(kubectl, app, options.pods),
+                    _managed_memory(kubectl, app, options.schedulers),
                 ]
         finally:
             kubectl("delete", "namespace", kubectl.namespace, "--wait=false")
@@ -94,7 +98,10 @@ def _on_demand(kubectl: Kubectl, app: Anvil, runs: int) -> tuple[list[float], li
 def _scheduled(kubectl: Kubectl, runs: int) -> tuple[list[float], list[float]]:
     spec = {"schedule": "* * * * *", "successfulJobsHistoryLimit": runs + 2}
     spec["jobTemplate"] = {"spec": {"template": {"metadata": {"labels": {"cron": "native"}}, **_TEMPLATE}}}
-    job = {"queue": "pods", "name": "clock"}
+    job = {"pod": _TEMPLATE}
+    kubectl.apply(resources.scheduler("clock", jobTemplate=job))
+    kubectl.wait("--for=condition=Ready", "jobscheduler/clock")
+    kubectl.wait("--for=condition=Ready", f"workerpool/{MANAGED_POOL}")
     kubectl.apply(
         {"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "clock"}, "spec": spec},
         resources.scheduler("clock", schedule=f"{_SCHEDULER_SECOND} * * * * *", jobTemplate=job),
@@ -134,17 +141,29 @@ def _wake(kubectl: Kubectl, app: Anvil, runs: int) -> report.Result:
     return report.Result(NAME, "Waking from zero", columns, [report.Case("one added job", samples)])
 
 
-def _memory(kubectl: Kubectl, app: Anvil, count: int) -> report.Result:
-    def measure() -> list[dict[str, float]]:
-        status = kubectl.exec("deployment/anvilmq-pool-pods", "sh", "-c", _RUNNER_STATUS).stdout
-        return [{key: int(value) / 1_024 for key, value in re.findall(r"(VmRSS|VmHWM):\s+(\d+)", status)}]
+def _runner_memory(kubectl: Kubectl, pool: str) -> list[dict[str, float]]:
+    status = kubectl.exec(f"deployment/anvilmq-pool-{pool}", "sh", "-c", _RUNNER_STATUS).stdout
+    return [{key: int(value) / 1_024 for key, value in re.findall(r"(VmRSS|VmHWM):\s+(\d+)", status)}]
 
+
+def _managed_memory(kubectl: Kubectl, app: Anvil, count: int) -> report.Result:
+    names = [f"scheduled-{number}" for number in range(count)]
+    kubectl.apply(*(resources.scheduler(name, jobTemplate={"pod": _TEMPLATE}) for name in names))
+    wait_until(lambda: kubectl("get", "jobschedulers").count("Applied") == count, "the schedulers are ready", 600)
+    wait_until(lambda: kubectl.condition(f"workerpool/{MANAGED_POOL}", "Reconciling")["status"] == "False", "a rollout")
+    for handle in [app.trigger_sync(name) for name in names[:: max(1, count // 10)]]:
+        handle.result_sync(timeout=pools.WAIT)
+    wait_until(lambda: len(pools.workers(kubectl, MANAGED_POOL)) == 1, "one runner remains")
+    case = report.Case(f"{count} schedulers, after 10 runs", _runner_memory(kubectl, MANAGED_POOL))
+    return report.Result(NAME, "Memory of the runner that a namespace's schedulers share", _MEMORY_COLUMNS, [case])
+
+
+def _memory(kubectl: Kubectl, app: Anvil, count: int) -> report.Result:
     def has_logged(handle: Handle[Any]) -> bool:
         return sum("UTC" in line for line in pools.log(app, handle)) > 5
 
-    idle = measure()
+    idle = _runner_memory(kubectl, "pods")
     for handle in [app.ref("pods", "chatter").add_sync(None) for _ in range(count)]:
         wait_until(partial(has_logged, handle), "a log", 900)
-    columns = [report.Column("VmRSS", "RSS, MiB"), report.Column("VmHWM", "peak RSS, MiB")]
-    cases = [report.Case("idle", idle), report.Case(f"{count} running pods", measure())]
-    return report.Result(NAME, "Memory of a runner", columns, cases)
+    cases = [report.Case("idle", idle), report.Case(f"{count} running pods", _runner_memory(kubectl, "pods"))]
+    return report.Result(NAME, "Memory of a runner", _MEMORY_COLUMNS, cases)

@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import urllib.parse
 import urllib.request
+from collections.abc import Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -33,12 +34,13 @@ def find_binary(name: str) -> Path:
 
 
 @contextmanager
-def serve(directory: Path, target: str, labels: dict[str, str], rules: Path):
+def serve(directory: Path, target: str, labels: dict[str, str], rules: Path, other_targets: Sequence[str] = ()):
     """Scrape a target and evaluate rules every second. Yield a function that runs an instant query."""
+    targets = [{"targets": [target], "labels": labels}, {"targets": list(other_targets)}]
     config = {
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
         "rule_files": [str(rules)],
-        "scrape_configs": [{"job_name": "test", "static_configs": [{"targets": [target], "labels": labels}]}],
+        "scrape_configs": [{"job_name": "test", "static_configs": targets}],
     }
     (directory / "prometheus.yml").write_text(json.dumps(config))
     address = f"127.0.0.1:{free_ports(1)[0]}"

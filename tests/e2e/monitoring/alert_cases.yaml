@@ -171,3 +171,20 @@ tests:
     exp_samples:
     - {labels: '{alertname="AnvilMQOutboxStuck", namespace="stuck"}', value: 1}
     - {labels: '{alertname="AnvilMQOutboxHasNoRelay", namespace="scaled"}', value: 1}
+
+- name: the operator's overdue time applies only while the broker reports none
+  interval: 1m
+  input_series:
+  - {series: 'anvilmq_scheduler_overdue_timestamp_seconds{namespace="down", scheduler="s"}', values: 600+0x3 stale}
+  - series: 'anvilmq_operator_scheduler_overdue_timestamp_seconds{namespace="system", scheduler_namespace="down", scheduler="s"}'
+    values: 600+0x30
+  - {series: 'anvilmq_scheduler_overdue_timestamp_seconds{namespace="healthy", scheduler="s"}', values: 2600000+0x30}
+  - series: 'anvilmq_operator_scheduler_overdue_timestamp_seconds{namespace="system", scheduler_namespace="healthy", scheduler="s"}'
+    values: 60+0x30
+  - {series: 'anvilmq_jobs_blocked{namespace="quota", queue="q"}', values: 1+0x30}
+  promql_expr_test:
+  - eval_time: 15m
+    expr: *firing
+    exp_samples:
+    - {labels: '{alertname="AnvilMQScheduleOverdue", namespace="down"}', value: 1}
+    - {labels: '{alertname="AnvilMQJobsBlocked", namespace="quota"}', value: 1}

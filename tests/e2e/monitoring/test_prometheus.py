@@ -1,19 +1,25 @@
 """The chart's monitoring objects work with a real broker and real Prometheus."""
 
+import asyncio
 import json
 import re
 import shutil
+import threading
 from pathlib import Path
 from string import Template
 
 import pytest
 import yaml
+from prometheus_client import start_http_server
 
 from anvilmq._transport.channel import Channel
 from anvilmq._transport.settings import Settings
 from anvilmq.admin import Admin
 from anvilmq_operator.render import names
 from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
+from anvilmq import Anvil, Job
+from anvilmq_operator.render import names
+from anvilmq_operator.telemetry import Telemetry
 from tests.e2e.cli.commands import Commands
 from tests.e2e.kubernetes.waiting import wait_until
 from tests.support import prometheus
@@ -34,6 +40,7 @@ RELOADED_FILES_ONLY = {"anvilmq_file_reload_failed"}
 RELAYS_ONLY = {"anvilmq_outbox_rows", "anvilmq_outbox_oldest_row_age_seconds"}
 """tests/e2e/processes/test_outbox_relay.py checks these metrics."""
 GROUPS_ONLY = {'anvilmq_groups{state="halted"}'}
+OVERDUE_TEST_ONLY = {"anvilmq_jobs_blocked", "anvilmq_operator_scheduler_overdue_timestamp_seconds"}
 SCHEDULER = """
 apiVersion: anvilmq.io/v1alpha1
 kind: JobScheduler
@@ -127,6 +134,54 @@ async def test_alerts_fire_in_exactly_the_unhealthy_situations(broker, query):
     assert {(name, alert) for name, alert in alerts() if name} == expected
 
 
+def test_overdue_alert_fires_for_hung_and_skipped_runs_and_for_a_broker_that_is_down(broker, manifests, tmp_path):
+    def firing(alert="AnvilMQScheduleOverdue", label="scheduler"):
+        alerts = query(f'ALERTS{{alertname="{alert}", alertstate="firing", namespace="shop"}}')
+        return {item["metric"][label] for item in alerts}
+
+    rules = write_rules(tmp_path, manifests)
+    rules.write_text(re.sub(r"for: \w+", "for: 1s", rules.read_text()))
+    app, finish, operator = Anvil(broker.url), threading.Event(), Telemetry()
+
+    @app.job(queue="runs")
+    def work(job: Job, hangs: bool) -> None:
+        if hangs:
+            job.set_blocked("LockHeld")
+            finish.wait(240)
+
+    async def serve():
+        async with app.worker(grace="1s"):
+            await asyncio.to_thread(finish.wait, 240)
+
+    exporter, _ = start_http_server(0, "127.0.0.1", operator.registry)
+    operator_address = f"127.0.0.1:{exporter.server_port}"
+    worker = threading.Thread(target=asyncio.run, args=(serve(),))
+    with (
+        app,
+        prometheus.serve(tmp_path, broker.http_address, {"namespace": "shop"}, rules, [operator_address]) as query,
+    ):
+        worker.start()
+        try:
+            options = {"every": "1s", "overdue_after": "3s"}
+            app.schedule_sync("hung", work.spec(True), limit=1, **options)
+            app.schedule_sync("skipping", work.spec(True), concurrency_policy="forbid", **options)
+            app.schedule_sync("healthy", work.spec(False), every="1s", overdue_after="15s")
+            app.schedule_sync("monthly", work.spec(False), cron="@monthly")
+            wait_until(lambda: firing() == {"hung", "skipping"}, "only the stuck schedulers are overdue")
+            wait_until(lambda: firing("AnvilMQJobsBlocked", "queue") == {"runs"}, "the blocked jobs are reported")
+            # The operator's unit tests check that it copies these times.
+            for scheduler in app.schedules_sync():
+                operator.overdue.labels("shop", scheduler.name).set(scheduler.overdue_at.timestamp())
+        finally:
+            finish.set()
+            worker.join()
+        broker.stop()
+        wait_until(lambda: "healthy" in firing(), "the scheduler of the stopped broker is overdue")
+        assert "monthly" not in firing()
+    exporter.shutdown()
+    exporter.server_close()
+
+
 def test_every_dashboard_query_and_alert_input_returns_data(broker, query, manifests, tmp_path):
     dashboard = json.loads(manifests[DASHBOARD]["data"]["anvilmq.json"])
     expressions = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())]
@@ -139,6 +194,7 @@ def test_every_dashboard_query_and_alert_input_returns_data(broker, query, manif
         expressions += (
             set(re.findall(r"\b(?:up|anvilmq_\w+)(?:\{.*?\})?", rule["expr"]))
             - RELAYS_ONLY
+            - OVERDUE_TEST_ONLY
             - POSTGRES_ONLY
             - RELOADED_FILES_ONLY
             - GROUPS_ONLY

@@ -77,7 +77,7 @@ def test_release_files_alone_run_a_job_in_three_commands(engine, kubectl, tmp_pa
     for command in commands:
         subprocess.run(["bash", "-c", command], cwd=downloads, env=environment, check=True)
     assert_scheduled_job_runs(
-        kubectl, kubectl.get("workerpool/hello")["spec"]["handlers"][0]["pod"]["spec"]["containers"][0]["image"]
+        kubectl, kubectl.get("jobscheduler/hello")["spec"]["jobTemplate"]["pod"]["spec"]["containers"][0]["image"]
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from anvilmq import errors
@@ -277,3 +278,18 @@ async def test_deleted_pool_is_no_longer_polled(ready):
     await ready.settle()
     await ready.work(model.Key(DEMAND, NAMESPACE, "reports"))
     assert not [key for key in ready.waiting() if key.kind == DEMAND]
+
+
+async def test_runner_takes_the_charts_defaults_unless_the_pool_overrides_them(ready):
+    limits = {"limits": {"memory": "256Mi"}}
+    defaults = model.RunnerDefaults(resources=limits, node_selector={"pool": "system"}, tolerations=[{"key": "system"}])
+    ready.ctx.settings = msgspec.structs.replace(ready.ctx.settings, runner_defaults=defaults)
+    await apply(ready, handlers=[POD], podTemplate={"spec": {"nodeSelector": {"pool": "jobs"}}})
+    spec = pod_spec(ready)
+    assert (spec["containers"][0]["resources"], spec["nodeSelector"]) == (limits, {"pool": "jobs"})
+    assert spec["tolerations"] == [{"key": "system"}]
+
+
+async def test_handler_can_be_bound_only_to_the_pools_own_queues(ready):
+    await apply(ready, handlers=[POD | {"queues": ["other"]}])
+    assert message(ready) == "handler dump: queue other is not in spec.queues; add it there"

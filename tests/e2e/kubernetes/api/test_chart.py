@@ -36,6 +36,7 @@ RULES: Final = {
     ("networking.k8s.io", "networkpolicies"): "create delete get patch",
     ("", "secrets/anvilmq-binding"): "create delete get patch",
     ("", "secrets/anvilmq-admin"): "create delete get patch",
+    ("", "secrets/anvilmq-viewer"): "create delete get patch",
     ("", "secrets/anvilmq-link"): "create delete get patch",
     ("", "secrets/anvilmq-tls"): "get",
     ("", "persistentvolumeclaims"): "get patch",
@@ -49,12 +50,14 @@ RULES: Final = {
 """The operator's permissions when WorkerPools are disabled."""
 POOL_RULES: Final = {
     ("anvilmq.io", "workerpools"): "get list watch",
+    ("anvilmq.io", "workerpools/anvilmq-runner"): "create delete patch",
     ("anvilmq.io", "workerpools/status"): "get patch",
     ("apps", "deployments"): "create delete patch",
     ("", "pods"): "create",
     ("rbac.authorization.k8s.io", "rolebindings"): "create delete get patch",
 }
 RUNNER_RULES: Final = {
+    ("anvilmq.io", "workerpools/anvilmq-runner"): "get",
     ("batch", "jobs"): "create delete get list patch watch",
     ("", "pods"): "list watch",
     ("", "pods/log"): "get",
@@ -131,6 +134,20 @@ def test_disabling_worker_pools_removes_their_crd_and_permissions() -> None:
     assert sorted(grant for rule in role["rules"] for grant in grants(rule)) == sorted(RULES.items())
 
 
+@pytest.mark.parametrize(
+    ("flags", "has_policy", "is_enabled"),
+    [
+        ((), True, True),
+        (("--set=crds.install=false",), False, False),
+        (("--set=crds.install=false,inlineHandlers=true",), False, True),
+        (("--set=inlineHandlers=false",), False, False),
+    ],
+)
+def test_inline_handlers_are_on_by_default_only_with_their_policy(flags, has_policy, is_enabled) -> None:
+    text = chart.render(*flags)
+    assert ("kind: ValidatingAdmissionPolicyBinding" in text, "--inline-handlers=1" in text) == (has_policy, is_enabled)
+
+
 def test_view_and_edit_roles_include_the_custom_resources() -> None:
     rendered = objects(render(chart.DIRECTORY / "ci" / "default-values.yaml"))
     roles = [manifest for manifest in rendered if manifest["kind"] == "ClusterRole" and _aggregated(manifest)]
@@ -144,7 +161,7 @@ def test_view_and_edit_roles_include_the_custom_resources() -> None:
             (("anvilmq.io", kind), "create delete deletecollection get list patch update watch") for kind in PLURALS
         ],
     }
-    bound = [manifest["roleRef"]["name"] for manifest in rendered if manifest["kind"].endswith("Binding")]
+    bound = [manifest["roleRef"]["name"] for manifest in rendered if manifest["kind"].endswith("RoleBinding")]
     assert bound == ["anvilmq-operator"]
 
 

@@ -1,7 +1,7 @@
 """Install the chart with the example Application, and check that Argo CD never deletes its CRDs.
 
 The cluster already has a release of the chart. The copy in Git puts its CRDs in another API group and omits the
-ClusterRoles, so that even a failing test cannot damage that release.
+ClusterRoles and the admission policy, so that even a failing test cannot damage that release.
 """
 
 import re
@@ -22,7 +22,8 @@ CRDS = [f"customresourcedefinition/{path.stem}.{GROUP}" for path in (chart.DIREC
 def app(argocd, kubectl, tmp_path):
     application = Application(argocd, "anvilmq-operator", tmp_path, kubectl.namespace)
     shutil.copytree(chart.DIRECTORY, application.directory, dirs_exist_ok=True)
-    (application.directory / "templates/users.yaml").unlink()
+    for name in ("users.yaml", "admission-policy.yaml"):
+        (application.directory / "templates" / name).unlink()
     for path in (application.directory / "templates/crds").iterdir():
         template = re.sub(r"(?m)^(  name: \w+\.|  group: )anvilmq\.io$", rf"\1{GROUP}", path.read_text())
         assert template.count(GROUP) == 2

@@ -67,6 +67,8 @@ def load_hook():
 def test_examples_become_healthy_and_do_not_drift(app, kubectl):
     schedulers = [*examples.load("scheduler.yaml"), *examples.load("scheduler-flow.yaml")]
     schedulers.append(resources.scheduler(suspend=True))
+    job = {"pod": {"spec": {"containers": [pools.container("true")]}}}
+    schedulers += [resources.scheduler(name, jobTemplate=job) for name in ("backup", "cleanup")]
     pool = pools.pool("tasks", handlers=[pools.pod_handler("work", pools.container("true"))])
     sync(app, *schedulers, pool)
     assert app.last_sync()["phase"] == "Succeeded"
