@@ -12,7 +12,7 @@ from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_proto.v1 import types_pb2
 
 FIELDS: Final = ("lastResult", "lastSuccessfulTime", "consecutiveFailures", "overdueTime")
-MAX_PROBLEM: Final = 200
+MAX_PROBLEM: Final = 240
 BROKER_DOWN: Final = DesiredCondition(
     Condition.RUNS_HEALTHY, Status.UNKNOWN, Reason.BROKER_NOT_READY, "no run can start while the Broker is not ready"
 )

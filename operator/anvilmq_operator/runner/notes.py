@@ -18,7 +18,7 @@ class Progress(msgspec.Struct, rename="camel"):
     Attributes:
         pod: The latest pod, which belongs to `kubernetes_job`.
         log_positions: The time of each container's last copied line.
-        started_at_ms: When the first attempt began. A manual retry, which changes `starts_before_retry`, resets it.
+        started_at_ms: When the first Job was created. A manual retry, which changes `starts_before_retry`, resets it.
     """
 
     pod: str = msgspec.field(default="", name=POD_KEY)

@@ -36,6 +36,7 @@ STARTING_RECHECK_S: Final = 5.0
 SLOW_START_S: Final = 30.0
 """A pod that gives no reason for not starting is reported as blocked after this long."""
 _LOG_DRAIN_S: Final = 30.0
+_DEADLINE_MARGIN_S: Final = 2 * _LOG_DRAIN_S
 _CLOCK: Final = SystemClock()
 
 
@@ -56,6 +57,7 @@ class PodAttempt:
         self._copies: list[asyncio.Task[None]] = []
         self._starting_since: float | None = None
         self._deadline_s: float | None = None
+        self._timeout = asyncio.timeout(None)
 
     async def run(self, payload: bytes) -> object:
         """Return the pod's result. Raises HandlerFailed or Release."""
@@ -79,23 +81,35 @@ class PodAttempt:
         progress, limit_s = self._notes.progress, self._handler.active_deadline_seconds
         if limit_s is None:
             return await self._run_jobs(stored, payload)
-        if not progress.started_at_ms or progress.starts_before_retry != stored.starts_before_retry:
-            progress.started_at_ms, progress.starts_before_retry = _CLOCK.wall_ms(), stored.starts_before_retry
-            self._notes.save()
-        self._deadline_s = progress.started_at_ms / 1_000 + limit_s
+        if progress.starts_before_retry != stored.starts_before_retry:
+            progress.started_at_ms, progress.starts_before_retry = 0, stored.starts_before_retry
         exceeded = f"the job exceeded its deadline of {limit_s} seconds"
         try:
-            # The margin lets a runner that was down collect the result of a pod that finished in time.
-            async with asyncio.timeout(max(self._deadline_s - _now_s(), 0) + STARTING_RECHECK_S):
+            async with self._timeout:
+                if progress.started_at_ms:
+                    self._start_deadline()
                 return await self._run_jobs(stored, payload)
         except TimeoutError:
             raise HandlerFailed(with_detail(exceeded, self._notes.cause), permanent=True) from None
         except HandlerFailed as error:
-            if error.permanent or _now_s() + await self._backoff_s() < self._deadline_s:
+            if error.permanent or self._deadline_s is None or _now_s() + 2 + await self._backoff_s() < self._deadline_s:
                 raise
-            is_over = _now_s() >= self._deadline_s
+            # Kubernetes counts in whole seconds, so it can stop the Job slightly early.
+            is_over = _now_s() + 2 >= self._deadline_s
             summary = exceeded if is_over else f"no retry fits into the deadline of {limit_s} seconds"
             raise HandlerFailed(with_detail(summary, error.reason), permanent=True) from None
+
+    def _start_deadline(self) -> None:
+        """Count from the creation of the first Job, so that waiting for a quota uses none of the time."""
+        progress, limit_s = self._notes.progress, self._handler.active_deadline_seconds
+        if limit_s is None or self._deadline_s is not None:
+            return
+        progress.started_at_ms = progress.started_at_ms or _CLOCK.wall_ms()
+        self._notes.save()
+        self._deadline_s = progress.started_at_ms / 1_000 + limit_s
+        # The margin lets a runner that was down collect the result of a pod that finished in time.
+        left_s = max(self._deadline_s - _now_s(), 0) + _DEADLINE_MARGIN_S
+        self._timeout.reschedule(asyncio.get_running_loop().time() + left_s)
 
     async def _backoff_s(self) -> float:
         """Return the shortest delay that the broker can put before the next attempt."""
@@ -118,6 +132,7 @@ class PodAttempt:
                     if replacement != adopted and name != self._notes.progress.kubernetes_job:
                         await self._wait_for_predecessors(is_first=self._job.starts == 1 and not replacement)
                         await self._create(attempt, replacement, payload, stored)
+                    self._start_deadline()
                     return await self._follow(name, changed)
             except _Disrupted as disrupted:
                 if replacement >= self._handler.max_disruptions:
@@ -173,7 +188,7 @@ class PodAttempt:
                 if error.is_invalid and not error.is_denied:
                     raise HandlerFailed(f"Kubernetes rejected the request: {error.message}") from None
                 if error.is_denied:
-                    self._notes.block("JobRefused", f"Kubernetes refused to create the Job: {error.message}")
+                    self._notes.block("JobRefused", pods.without_subject(error.message))
                 else:
                     self._notes.block("KubernetesUnavailable", f"waiting for the Kubernetes API: {error}")
             else:
@@ -188,7 +203,9 @@ class PodAttempt:
 
     def _render(self, attempt: render.AttemptId, replacement: int, payload: bytes) -> Live:
         job = self._job
-        limits_s = [limit for limit in (self._deadline_s, job.deadline and job.deadline.timestamp()) if limit]
+        limit_s = self._handler.active_deadline_seconds
+        deadline_s = self._deadline_s or (limit_s and _now_s() + limit_s)
+        limits_s = [limit for limit in (deadline_s, job.deadline and job.deadline.timestamp()) if limit]
         if self._deadline_s is not None and self._deadline_s <= _now_s():
             raise HandlerFailed("no time is left for another pod")
         try:

@@ -54,14 +54,16 @@ def scheduler(name: str, spec: specs.SchedulerSpec, encode: JsonEncoder) -> sche
 def _apply_run_limits(
     message: scheduler_service_pb2.SchedulerSpec, job: specs.JobTemplate, history: specs.History
 ) -> None:
-    """Keep the runs of a scheduler's own handler by count, and let its deadline limit each attempt too."""
+    """Keep the runs of a scheduler's own handler by count, and derive from its deadline when it is overdue."""
     policy = message.job.policy
     policy.keep_completed, policy.keep_failed = history.completed, history.failed
     if job.ttl_seconds_after_finished is None:
         policy.retain_completed_ms = policy.retain_failed_ms = -1
-    if job.active_deadline_seconds and job.attempt_timeout_seconds is None:
-        # The runner enforces the deadline first. This tells the broker how long a run can take before it is overdue.
-        policy.attempt_timeout_ms = (job.active_deadline_seconds + 60) * 1_000
+    if job.active_deadline_seconds and not message.overdue_after_ms:
+        # Only the runner knows the deadline. The hour allows for a slow start.
+        message.overdue_after_ms = (
+            message.schedule.jitter_ms + (job.delay_seconds + job.active_deadline_seconds + 3_600) * 1_000
+        )
 
 
 def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_template_service_pb2.FlowTemplate:

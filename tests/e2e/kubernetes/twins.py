@@ -40,22 +40,26 @@ class Twins:
         self._pods, self._overlaps = defaultdict(dict), defaultdict(int)
 
     def apply(self, **spec):
-        """Apply the CronJobs with changes to their specs, and import them."""
+        """Apply the CronJobs and their imports, with changes to their specs."""
+        self.kubectl.apply(*self.apply_imports(**spec))
+
+    def apply_imports(self, **spec):
         changed = [item | {"spec": item["spec"] | spec} for item in self._cronjobs]
         command = [sys.executable, "-m", "anvilmq.cli", "import", "cronjobs", "--history=20"]
         imported = subprocess.run(command, input=json.dumps(changed), capture_output=True, text=True, check=True)
         self.kubectl("apply", "-f", "-", stdin=imported.stdout)
-        self.kubectl.apply(*changed)
+        return changed
 
     def run_once(self):
         """Schedule every pair for the same minute, and return its Unix time once it has come."""
         due = (int(time.time() + 15) // 60 + 1) * 60
         self.apply(suspend=False, schedule=f"{datetime.fromtimestamp(due, UTC).minute} * * * *")
-        # A loaded machine may have applied a schedule too late for that minute.
         self.kubectl.wait("--for=jsonpath={.status.nextScheduleTime}", "jobschedulers", "--all")
-        if time.time() > due - 1:
-            return self.run_once()
-        time.sleep(due - time.time())
+        time.sleep(max(0, due + 2 - time.time()))
+        # On a loaded machine, a schedule can reach the broker after that minute has begun. A CronJob catches up.
+        for scheduler in self._app.schedules_sync():
+            if scheduler.next_tick_at.timestamp() > due and not scheduler.run_count:
+                self._app.trigger_sync(scheduler.name)
         return due
 
     def observe(self):

@@ -116,11 +116,12 @@ async def test_api_server_outage_uses_no_attempt_and_is_logged(rig):
 )
 async def test_refused_job_is_reported_and_created_later_without_using_an_attempt(rig, code, message):
     rig.api.fail(code, message, times=100_000, method="POST", kind="Job")
-    async with rig.runner():
+    async with rig.runner(active_deadline_seconds=600):
         handle = await rig.add(None, max_attempts=1)
         assert message in await rig.until_blocked(handle, "JobRefused")
         rig.api.stop_failing()
         job = await rig.next_job()
+        assert job["spec"]["activeDeadlineSeconds"] == 600
         await rig.until_blocked(handle, "")
         rig.complete(job, "done")
         assert await handle.result(timeout=WAIT) == "done"
@@ -130,8 +131,7 @@ async def test_refused_job_is_reported_and_created_later_without_using_an_attemp
     ("code", "options", "error"),
     [
         (422, {}, "Kubernetes rejected the request: no"),
-        (403, {"start_timeout_seconds": 1}, "did not start within 1 seconds: Kubernetes refused"),
-        (403, {"active_deadline_seconds": 1}, "exceeded its deadline of 1 seconds"),
+        (403, {"start_timeout_seconds": 1}, "did not start within 1 seconds: no"),
     ],
 )
 async def test_invalid_job_fails_at_once_and_a_refused_one_at_its_limit(rig, code, options, error):
