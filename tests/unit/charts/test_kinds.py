@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 import yaml
 
+from anvilmq.manifests import inline
+
 ROOT = Path(__file__).resolve().parents[3]
 KINDS = {path.stem: yaml.safe_load(path.read_text()) for path in sorted((ROOT / "crds").glob("*.yaml"))}
 
@@ -35,7 +37,7 @@ def fields(node: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str
 def job_of(kind: str) -> dict[str, Any]:
     """Return the CRD's job schema without its top-level description."""
     spec = schema(kind)["properties"]["spec"]["properties"]
-    fragment = spec["jobTemplate"] if kind == "jobschedulers" else spec["steps"]["items"]["properties"]["job"]
+    fragment = spec["jobTemplate"] if kind == "jobschedulers" else spec["nodes"]["items"]["properties"]["job"]
     return {key: value for key, value in fragment.items() if key != "description"}
 
 
@@ -81,7 +83,11 @@ def test_schedulers_and_templates_share_the_job_schema() -> None:
     templated = job_of("flowtemplates")
     # Every run of a scheduler would have the same custom ID.
     shared = {name: field for name, field in templated["properties"].items() if name != "customId"}
-    assert job_of("jobschedulers") == templated | {"properties": shared}
+    step = schema("flowtemplates")["properties"]["spec"]["properties"]["steps"]["items"]["properties"]["job"]
+    handler = {name: step["properties"][name] for name in ("pod", "http", *inline.POD_OPTIONS)}
+    scheduled = job_of("jobschedulers")
+    assert scheduled["properties"] == shared | handler
+    assert scheduled["x-kubernetes-validations"] == step["x-kubernetes-validations"]
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -28,6 +28,10 @@ OPEN: Final = {
     ".spec.podTemplate.spec",
     ".spec.handlers[].pod.metadata",
     ".spec.handlers[].pod.spec",
+    ".spec.jobTemplate.pod.metadata",
+    ".spec.jobTemplate.pod.spec",
+    ".spec.steps[].job.pod.metadata",
+    ".spec.steps[].job.pod.spec",
     ".spec.env[].valueFrom",
     ".status.kopf",
 }

@@ -51,6 +51,7 @@ async def test_objects_are_applied_in_order_before_the_status(harness: Harness) 
         "PATCH ServiceAccount/anvilmq",
         "PATCH Secret/anvilmq-admin",
         "PATCH Secret/anvilmq-binding",
+        "PATCH Secret/anvilmq-viewer",
         "PATCH Service/anvilmq",
         "PATCH Service/anvilmq-headless",
         "PATCH StatefulSet/anvilmq",
@@ -439,7 +440,7 @@ async def test_broker_owns_the_claim_only_with_the_delete_policy(harness: Harnes
 async def test_tokens_are_generated_once(harness: Harness) -> None:
     await harness.broker_ready()
     before = tokens(harness)
-    assert set(before) == {"admin", "binding"}
+    assert set(before) == {"admin", "binding", "anvilmq-viewer"}
     assert secret(harness, "anvilmq-admin", "token") == before["admin"] != before["binding"]
     assert secret(harness, "anvilmq-binding", "token") == before["binding"]
     await harness.converge("Broker", "default")

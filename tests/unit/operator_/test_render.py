@@ -111,7 +111,7 @@ def test_empty_token_file_is_rebuilt_from_the_published_tokens() -> None:
     binding = {"metadata": {}, "data": t.encoded({"token": "old-binding"})}
     actual = t.decide(empty, binding, "", t.NewTokens("a", "b"))
     assert (actual.admin, actual.binding, actual.is_rotating) == ("old-admin", "old-binding", False)
-    assert {item["name"] for item in yaml.safe_load(actual.file)} == {"admin", "binding"}
+    assert {item["name"] for item in yaml.safe_load(actual.file)} == {"admin", "binding", "anvilmq-viewer"}
 
 
 @pytest.mark.parametrize("ids", [{}, {"runAsUser": 1234, "fsGroup": 5678}])

@@ -34,7 +34,7 @@ metadata:
 type: Opaque
 data:
   token: YWRtaW4tdG9rZW4=
-  tokens.yaml: LSBuYW1lOiBhZG1pbgogIHRva2VuOiBhZG1pbi10b2tlbgogIHNjb3BlczoKICAtIHNjb3BlOiBwcm9kdWNlCiAgICBxdWV1ZXM6CiAgICAtICcqJwogIC0gc2NvcGU6IHdvcmsKICAgIHF1ZXVlczoKICAgIC0gJyonCiAgLSBzY29wZTogcmVhZAogICAgcXVldWVzOgogICAgLSAnKicKICAtIHNjb3BlOiBvcGVyYXRlCiAgICBxdWV1ZXM6CiAgICAtICcqJwogIC0gc2NvcGU6IGFkbWluCiAgICBxdWV1ZXM6CiAgICAtICcqJwotIG5hbWU6IGJpbmRpbmcKICB0b2tlbjogYmluZGluZy10b2tlbgogIHNjb3BlczoKICAtIHNjb3BlOiBwcm9kdWNlCiAgICBxdWV1ZXM6CiAgICAtICcqJwogIC0gc2NvcGU6IHdvcmsKICAgIHF1ZXVlczoKICAgIC0gJyonCiAgLSBzY29wZTogcmVhZAogICAgcXVldWVzOgogICAgLSAnKicK
+  tokens.yaml: LSBuYW1lOiBhZG1pbgogIHRva2VuOiBhZG1pbi10b2tlbgogIHNjb3BlczoKICAtIHNjb3BlOiBwcm9kdWNlCiAgICBxdWV1ZXM6CiAgICAtICcqJwogIC0gc2NvcGU6IHdvcmsKICAgIHF1ZXVlczoKICAgIC0gJyonCiAgLSBzY29wZTogcmVhZAogICAgcXVldWVzOgogICAgLSAnKicKICAtIHNjb3BlOiBvcGVyYXRlCiAgICBxdWV1ZXM6CiAgICAtICcqJwogIC0gc2NvcGU6IGFkbWluCiAgICBxdWV1ZXM6CiAgICAtICcqJwotIG5hbWU6IGJpbmRpbmcKICB0b2tlbjogYmluZGluZy10b2tlbgogIHNjb3BlczoKICAtIHNjb3BlOiBwcm9kdWNlCiAgICBxdWV1ZXM6CiAgICAtICcqJwogIC0gc2NvcGU6IHdvcmsKICAgIHF1ZXVlczoKICAgIC0gJyonCiAgLSBzY29wZTogcmVhZAogICAgcXVldWVzOgogICAgLSAnKicKLSBuYW1lOiBhbnZpbG1xLXZpZXdlcgogIHRva2VuOiAwYjlkMjlkY2U0ZDcyYTU1MDExZWFjZjU0MDc2OGY5OGJkNTAyYTkyMDQ0MGRjN2Y3NDQxYWNhMzhjMWFjMjEzCiAgc2NvcGVzOgogIC0gc2NvcGU6IHJlYWQKICAgIHF1ZXVlczoKICAgIC0gJyonCg==
 ---
 apiVersion: v1
 kind: Secret
@@ -62,6 +62,34 @@ data:
   port: NTAwNTE=
   uri: YW52aWxtcXM6Ly9hbnZpbG1xLnNob3Auc3ZjOjUwMDUx
   token: YmluZGluZy10b2tlbg==
+  ca.crt: UEVN
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: anvilmq-viewer
+  namespace: shop
+  labels:
+    app.kubernetes.io/name: anvilmq
+    app.kubernetes.io/component: broker
+    anvilmq.io/broker: default
+    app.kubernetes.io/part-of: anvilmq
+    app.kubernetes.io/managed-by: anvilmq-operator
+  ownerReferences:
+  - apiVersion: anvilmq.io/v1alpha1
+    kind: Broker
+    name: default
+    uid: uid-1
+    controller: true
+    blockOwnerDeletion: true
+type: servicebinding.io/anvilmq
+data:
+  type: YW52aWxtcQ==
+  provider: YW52aWxtcQ==
+  host: YW52aWxtcS5zaG9wLnN2Yw==
+  port: NTAwNTE=
+  uri: YW52aWxtcXM6Ly9hbnZpbG1xLnNob3Auc3ZjOjUwMDUx
+  token: MGI5ZDI5ZGNlNGQ3MmE1NTAxMWVhY2Y1NDA3NjhmOThiZDUwMmE5MjA0NDBkYzdmNzQ0MWFjYTM4YzFhYzIxMw==
   ca.crt: UEVN
 ---
 apiVersion: v1

@@ -104,7 +104,7 @@ def test_lint_accepts_a_valid_template_offline(shell, file):
         ("default: 2", "default: two", "spec.params[1].default: "),
         ("name: day", "name: 1day", "spec.params[0].name: "),
         ("parent: publish", "parent: unknown", "nodes[1].parent: 'unknown' must be"),
-        ("queue: catalogue\n      name: load", "queue: ''\n      name: load", "nodes[1].job.queue: '' must be 1-128"),
+        ("queue: catalogue\n      name: load", "queue: ''\n      name: load", "nodes[1].job.queue: is required"),
         ("name: load\n      data", 'name: "a\\tb"\n      data', "nodes[1].job.name: 'a\\tb' must be 1-128 bytes"),
     ],
 )

@@ -184,11 +184,11 @@ INVALID: list[tuple[str, str]] = [
     ("name: 'a b'\nschedule: '@daily'\njobTemplate: {queue: q, name: n}", "name: 'a b' must be 1-128"),
     ("name: a\nschedule: '@daily'", "exactly one of jobTemplate and flow"),
     (BASE + "schedule: '@daily'\nflow: {templateRef: {name: t}}", "exactly one of jobTemplate"),
-    ("name: a\nschedule: '@daily'\njobTemplate: {queue: q}", "jobTemplate: Object missing required field `name`"),
+    ("name: a\nschedule: '@daily'\njobTemplate: {queue: q}", "jobTemplate.name: is required unless"),
     ("name: a\nschedule: '@daily'\njobTemplate: {queue: q, name: n, data: 1, dataJSON: '1'}", "combined with data"),
     ("name: a\nschedule: '@daily'\njobTemplate: {queue: q, name: n, dataJSON: '{'}", "not valid JSON"),
     (BASE.replace("q,", "bad q,") + "schedule: '@daily'", "jobTemplate.queue: 'bad q' must be 1-128"),
-    (BASE.replace("n}", "''}") + "schedule: '@daily'", "jobTemplate.name: '' must be 1-128"),
+    (BASE.replace("n}", "''}") + "schedule: '@daily'", "jobTemplate.name: is required unless"),
     ("name: a\nschedule: '@daily'\nflow: {templateRef: {name: a b}}", "flow.templateRef.name: 'a b' must be 1-128"),
     ("name: a\nspec: {schedule: {cron: 5}}", "Failed to parse"),
     ("name: a\nspec: {schedule: {cron: '@daily'}, job: {queue: a b, name: n}}", "spec.job.queue: 'a b' must be 1-128"),
@@ -245,7 +245,7 @@ def test_empty_or_unparsable_file_is_rejected(shell, text, message):
 )
 def test_duplicate_key_is_rejected(shell, text, message):
     result = shell.run("schedule", "lint", "-", stdin=text)
-    assert (result.code, result.err) == (2, f"error: FILE: {message}; remove one of them\n")
+    assert (result.code, result.err) == (2, f"error: {message}; remove one of them\n")
 
 
 def test_key_can_override_a_merged_mapping(shell, broker):
