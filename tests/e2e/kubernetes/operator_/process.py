@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from anvilmq_operator.controllers.context import RESYNC
 from tests.e2e.kubernetes.resources import BROKER, POD
 from tests.e2e.kubernetes.waiting import wait_until
 from tests.support.broker_process import free_ports
@@ -96,10 +97,10 @@ class OperatorProcess:
         return sum(float(sample.rpartition(" ")[2]) for sample in samples)
 
     def wait_for_resync(self) -> None:
-        """Wait for two resyncs to start, so that at least one has run from start to finish."""
-        listings = ("anvilmq_operator_broker_rpc_total", 'method="ListDefinitions"')
-        target = self.metric(*listings) + 2
-        wait_until(lambda: self.metric(*listings) >= target, "the operator has resynced")
+        """Wait for two resyncs to end, so that at least one has run from start to finish."""
+        resyncs = ("anvilmq_operator_reconcile_seconds_count", f'kind="{RESYNC}"')
+        target = self.metric(*resyncs) + 2
+        wait_until(lambda: self.metric(*resyncs) >= target, "the operator has resynced")
 
     def denied_requests(self) -> list[str]:
         # The API server also returns 403 until it has discovered newly installed CRDs. The operator retries those calls.
