@@ -142,7 +142,7 @@ def describe_exit(terminated: Live) -> str:
 
 def without_subject(message: str) -> str:
     """Remove the generated name of a pod or Job from an API error, so that the message is the same each time."""
-    return re.sub(r'^(Pod|pods|jobs\.batch) "[^"]*" is (invalid|forbidden): ', "", message)
+    return re.sub(r'^(Error creating: )?(Pod|pods|jobs\.batch) "[^"]*" is (invalid|forbidden): ', "", message)
 
 
 def last_record(text: str, key: str) -> dict[str, Any] | None:

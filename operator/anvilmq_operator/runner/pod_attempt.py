@@ -282,7 +282,7 @@ class PodAttempt:
         waited_s, timeout_s = self._waited_s(), self._handler.start_timeout_seconds
         cause = attempts.start_problem(pod) if pod else "the Job is suspended" if live["spec"].get("suspend") else ""
         if not cause and waited_s >= min(STARTING_RECHECK_S, timeout_s or STARTING_RECHECK_S):
-            cause = await observe.last_warning(self._cluster.kube, pod or live)
+            cause = pods.without_subject(await observe.last_warning(self._cluster.kube, pod or live))
         if not cause and waited_s >= SLOW_START_S:
             node = pod["spec"].get("nodeName") if pod else None
             cause = f"node {node} has not started its containers" if node else "Kubernetes has not placed it on a node"

@@ -30,7 +30,9 @@ def scheduler(name: str, spec: specs.SchedulerSpec, encode: JsonEncoder) -> sche
     has_handler = job is not None and job.has_handler
     if spec.history and not has_handler:
         raise ManifestError("history: needs a jobTemplate with a pod or http; set the retention of the Queue instead")
-    waiting_runs = spec.waiting_runs or ("Latest" if has_handler and spec.catch_up_policy != "All" else "All")
+    # A delayed run has not started, so the next tick could always replace it.
+    is_like_cronjob = job is not None and has_handler and not job.delay_seconds and spec.catch_up_policy != "All"
+    waiting_runs = spec.waiting_runs or ("Latest" if is_like_cronjob else "All")
     message = scheduler_service_pb2.SchedulerSpec(
         schedule=_schedule(spec),
         job=_job(job, encode) if job else None,
