@@ -49,6 +49,7 @@ def test_only_a_success_moves_the_overdue_time(schedules, store):
 @rule("6.12")
 def test_suspended_or_postponed_scheduler_owes_no_run(schedules, store):
     schedules.define()
+    store.clock.advance(1)
     start_ms = store.now_ms + DAY
     assert schedules.define(start_at_ms=start_ms).health.overdue_at_ms >= start_ms + HOUR
     schedules.define()

@@ -214,8 +214,8 @@ spec:
                 type: string
                 description: >-
                   With Latest, only the most recent run waits, as in a CronJob. It replaces an earlier run that has not
-                  started, and Forbid delays it instead of skipping it. Defaults to Latest for a pod or http, and
-                  otherwise to All.
+                  started, and Forbid delays it instead of skipping it. Defaults to Latest for a pod or http that has no
+                  delay, and otherwise to All.
                 enum: [All, Latest]
               overdueAfterSeconds:
                 type: integer
