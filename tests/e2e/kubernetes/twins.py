@@ -16,6 +16,7 @@ from tools.cluster.commands import CommandError
 NATIVE, OURS = "native", "ours"
 SIDES = (NATIVE, OURS)
 CAUSE_S = 60
+STATES = ("waiting", "delayed", "active", "completed", "failed", "cancelled")
 
 
 def cronjob(name, script, *, spec=None, job=None, pod=None, **container):
@@ -83,7 +84,7 @@ class Twins:
         return tuple(self._overlaps[name, side] for side in SIDES)
 
     def runs(self, name, *states):
-        return self._app.ref(f"cronjob-{name}", name).jobs_sync(states=list(states), oldest_first=True)
+        return self._app.ref(f"cronjob-{name}", name).jobs_sync(states=list(states or STATES), oldest_first=True)
 
     def native_runs(self, name, condition):
         jobs = self.kubectl.list("jobs", f"twin={name},!{pools.JOB_PODS}")
