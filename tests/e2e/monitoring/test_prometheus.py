@@ -12,14 +12,13 @@ import pytest
 import yaml
 from prometheus_client import start_http_server
 
+from anvilmq import Anvil, Job
 from anvilmq._transport.channel import Channel
 from anvilmq._transport.settings import Settings
 from anvilmq.admin import Admin
 from anvilmq_operator.render import names
-from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
-from anvilmq import Anvil, Job
-from anvilmq_operator.render import names
 from anvilmq_operator.telemetry import Telemetry
+from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
 from tests.e2e.cli.commands import Commands
 from tests.e2e.kubernetes.waiting import wait_until
 from tests.support import prometheus
