@@ -4,12 +4,14 @@ Each situation has a queue and a scheduler with its name. The tests of the CLI, 
 alerts all read this table.
 """
 
+import asyncio
 from collections.abc import Callable
 from typing import NamedTuple
 
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
+from anvilmq_proto.v1 import worker_service_pb2 as worker_api
 from tests.support.sample_shop import spec
 
 ERROR = "ValueError: no such account"
@@ -74,6 +76,23 @@ async def _fill(shop, name):
     await run(shop, name)
 
 
+async def _block(shop, name):
+    job_id = await run(shop, name)
+    (delivery,) = await shop.claim(name)
+    blocked = {"reason": "JobRefused", "message": "exceeded quota"}
+    report = worker_api.ReportProgressRequest(job_id=job_id, lease_token=delivery.lease_token, blocked=blocked)
+    await shop.admin.report_progress(report)
+
+
+async def _hang(shop, name):
+    policy = "CONCURRENCY_POLICY_FORBID"
+    timed = {"schedule": {"every_ms": 1000}, "job": spec(name), "concurrency_policy": policy, "overdue_after_ms": 1}
+    await shop.admin.upsert_scheduler(scheduler_api.UpsertSchedulerRequest(scheduler={"name": name, "spec": timed}))
+    async with asyncio.timeout(30):
+        while not await shop.claim(name):  # noqa: ASYNC110 - the broker does not announce a tick
+            await asyncio.sleep(0.1)
+
+
 async def _cancel(shop, name):
     await shop.admin.cancel_job(job_api.CancelJobRequest(job_id=await run(shop, name)))
 
@@ -87,5 +106,7 @@ SITUATIONS = [
     Situation("paused", _pause, "paused", {"pauses"}, "paused", "not_scheduled", "RunBlocked", set()),
     Situation("held", _hold, "rate-limited", set(), "rate_limited", "not_scheduled", "NoResult", set()),
     Situation("full", _fill, "max-active", set(), "max_active", "not_scheduled", "NoResult", set()),
+    Situation("blocked", _block, "blocked", {"blocked", "schedules"}, "blocked", "blocked", "RunBlocked", {"JobsBlocked"}),
+    Situation("overdue", _hang, "ok", {"schedules"}, "running", "overdue", "Overdue", {"ScheduleOverdue"}),
     Situation("cancelled", _cancel, "ok", {"schedules"}, "idle", "cancelled", "RunCancelled", set()),
 ]  # fmt: skip

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, Literal, NamedTuple
 
-from anvilmq.tooling import health
+from anvilmq.tooling import health, job_reasons
 from anvilmq_dashboard.presentation.formats import plural
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.queue_service_pb2 import Group, Queue
@@ -17,6 +17,7 @@ _PROBLEM_TONES: Final[dict[health.QueueCondition, Literal["danger", "warning"]]]
     "paused": "warning",
     "no_worker": "danger",
     "backlog": "warning",
+    "blocked": "danger",
 }
 _RECENT_FAILURE_MS: Final = 24 * 3_600_000
 
@@ -36,6 +37,7 @@ def queue_problems(queue: Queue) -> list[Status]:
         "paused": queue.pause_reason,
         "no_worker": "Start a worker for this queue.",
         "backlog": _backlog_cause(conditions),
+        "blocked": job_reasons.describe_blocked(queue.blocked),
     }
     return [Status(name, _PROBLEM_TONES[name], details.get(name, "")) for name in conditions if name in _PROBLEM_TONES]
 
@@ -96,12 +98,16 @@ def of_scheduler(scheduler: Scheduler) -> Status:
             return Status("cannot_run", "danger", scheduler.problem_message)
         case ["suspended"]:
             return Status("suspended", "warning")
+        case ["blocked"]:
+            return Status("blocked", "danger", job_reasons.describe_blocked(results.blocked))
         case ["no_worker"]:
             detail = f"Its latest run is waiting in {results.unserved_queue}, which has no worker."
             return Status("no_worker", "danger", detail)
         case ["failing"]:
             runs = "run" if results.consecutive_failures == 1 else plural(results.consecutive_failures, "run")
             return Status("failing", "danger", f"The last {runs} failed. {results.last_message}")
+        case ["overdue"]:
+            return Status("overdue", "danger", "No run has succeeded within the expected time.")
         case ["cancelled"]:
             return Status("cancelled", "warning", f"The last run was cancelled. {results.last_message}")
     return Status("scheduled", "success") if scheduler.next_tick_at_ms else Status("not_scheduled", "neutral")

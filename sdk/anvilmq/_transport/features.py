@@ -15,6 +15,7 @@ from anvilmq_proto.v1.types_pb2 import JobPolicy, JobSpec
 
 _FIELDS_OF_FEATURE: Final = {
     "backfill": "TriggerSchedulerRequest.tick_at_ms",
+    "blocked_jobs": "ReportProgressRequest.blocked",
     "child_removal": """DeleteJobRequest.keep_for_parent CleanQueueRequest.remove_parents
         CleanQueueRequest.keep_for_parent ObliterateQueueRequest.keep_for_parent""",
     "custom_ids": "JobSpec.custom_id JobFilter.custom_id GetJobRequest.custom_id",
@@ -35,6 +36,7 @@ _FIELDS_OF_FEATURE: Final = {
         ListJobLogsRequest.skip GetChildrenValuesRequest.omit_values""",
     "redrive": "QueueConfig.dead_letter_expired",
     "retention_counts": "JobPolicy.keep_completed JobPolicy.keep_failed SettleJobsRequest.retention",
+    "scheduler_deadlines": "SchedulerSpec.overdue_after_ms SchedulerSpec.latest_waits",
     "strict_rate_limits": "RateLimit.strict",
     "worker_settings": "ClaimJobsRequest.lease_ms ClaimJobsRequest.max_stalled RateLimitForRequest.reset_worker_limits",
 }

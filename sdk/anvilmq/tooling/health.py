@@ -11,9 +11,9 @@ if TYPE_CHECKING:
     from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
 
 QueueCondition = Literal[
-    "failing", "retrying", "group_halted", "paused", "rate_limited", "max_active", "no_worker", "backlog"
+    "failing", "retrying", "group_halted", "paused", "rate_limited", "max_active", "no_worker", "backlog", "blocked"
 ]
-SchedulerCondition = Literal["cannot_run", "suspended", "no_worker", "failing", "cancelled"]
+SchedulerCondition = Literal["cannot_run", "suspended", "blocked", "no_worker", "failing", "overdue", "cancelled"]
 
 SLOW_WAIT_MS: Final = 5 * 60_000
 _MIN_FAILED_ATTEMPTS: Final = 5
@@ -39,6 +39,7 @@ def queue_conditions(queue: Queue) -> list[QueueCondition]:
         "max_active": 0 < queue.config.max_active <= queue.counts.active and not is_paused,
         "no_worker": lacks_worker,
         "backlog": queue.oldest_waiting_age_ms >= SLOW_WAIT_MS and not (is_paused or lacks_worker),
+        "blocked": bool(queue.blocked.reason),
     }
     return [condition for condition, applies in conditions.items() if applies]
 
@@ -49,8 +50,10 @@ def scheduler_conditions(scheduler: Scheduler) -> list[SchedulerCondition]:
     conditions: dict[SchedulerCondition, bool] = {
         "cannot_run": bool(scheduler.problem_reason),
         "suspended": scheduler.spec.suspended,
+        "blocked": bool(health.blocked.reason),
         "no_worker": bool(health.unserved_queue),
         "failing": health.consecutive_failures > 0,
+        "overdue": health.overdue,
         "cancelled": health.last_result == types.JOB_STATE_CANCELLED,
     }
     return [condition for condition, applies in conditions.items() if applies]

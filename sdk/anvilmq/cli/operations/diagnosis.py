@@ -18,7 +18,7 @@ from anvilmq.cli import exits
 from anvilmq.cli.context import Cli, PoolReport
 from anvilmq.cli.operations.paging import pages
 from anvilmq.cli.output.messages import describe_error
-from anvilmq.tooling import health, time_text
+from anvilmq.tooling import health, job_reasons, time_text
 from anvilmq_proto.v1 import system_service_pb2 as system
 from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest
@@ -179,16 +179,20 @@ async def _check_storage(admin: Admin) -> AsyncIterator[Finding]:
 
 async def _check_queues(admin: Admin) -> AsyncIterator[Finding]:
     request = ListQueuesRequest(count_due_as_waiting=True)
-    conditions = {
-        queue.queue: health.queue_conditions(queue)
+    queues = [
+        queue
         async for page in pages(admin.list_queues, request, lambda page: page.queues, None)
         for queue in page.queues
-    }
+    ]
+    conditions = {queue.queue: health.queue_conditions(queue) for queue in queues}
     for condition, (check, healthy, problem, remedy) in _QUEUE_CHECKS.items():
         if names := [name for name, current in conditions.items() if condition in current]:
             yield Finding(check, "warning", f"{problem}: {_list_names(names)}", remedy)
         elif healthy:
             yield Finding(check, "ok", healthy)
+    for queue in [queue for queue in queues if "blocked" in conditions[queue.queue]][:_MAX_NAMES]:
+        cause = job_reasons.describe_blocked(queue.blocked)
+        yield Finding("blocked", "warning", f"a running job is blocked: {queue.queue}", f"Its worker reports {cause}")
 
 
 async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:

@@ -141,7 +141,10 @@ def _until(at_ms: int, now_ms: int) -> str:
 
 
 def _result(scheduler: pb.Scheduler) -> str:
-    return "no worker" if "no_worker" in scheduler_conditions(scheduler) else _last_result(scheduler)
+    conditions = [name for name in scheduler_conditions(scheduler) if name not in ("cannot_run", "suspended")]
+    if conditions and conditions[0] in ("blocked", "no_worker", "overdue"):
+        return conditions[0].replace("_", " ")
+    return _last_result(scheduler)
 
 
 def _last_result(scheduler: pb.Scheduler) -> str:
