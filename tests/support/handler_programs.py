@@ -187,7 +187,7 @@ class Interpreter:
         return [describe(result) if isinstance(result, BaseException) else result for result in results]
 
     async def _fan_out(self, name, scope, branch, steps):
-        """At most one step fails for good, and the slower ones are still running then."""
+        """At most one step fails permanently, and the slower ones are still running then."""
         return await asyncio.gather(
             *(
                 self._step(scope + step, scope, scope + step, failures, error, 0 if failures else 0.002)

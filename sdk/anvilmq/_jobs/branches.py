@@ -36,7 +36,7 @@ class Busy(NamedTuple):
     """A task that is waiting for something outside the handler, and how long the run should wait for it."""
 
     task: Task
-    patience_s: float
+    limit_s: float
     location: str
 
 
@@ -115,9 +115,9 @@ def survey(coroutines: dict[Task, Any], idle: Iterable[Task], awaited: set[Task]
         # Network libraries use locks and events too, so only those of the handler's own code count.
         callers = [frame for frame in frames if _module(frame) not in ("asyncio.locks", "asyncio.queues")]
         is_locked = 0 < len(callers) < len(frames) and callers[-1] in own
-        patience_s = LOCKED_S if is_locked else AWAITED_S if task in relevant else BACKGROUND_S
+        limit_s = LOCKED_S if is_locked else AWAITED_S if task in relevant else BACKGROUND_S
         location = f"{own[-1].f_code.co_qualname}, line {own[-1].f_lineno}" if own else task.get_name()
-        busy.append(Busy(task, patience_s, location))
+        busy.append(Busy(task, limit_s, location))
     racing = [task for task in relevant if stacks[task] and stacks[task][-1].f_code is _WAIT_CODE]
     return Survey(busy, racing, timer)
 

@@ -202,7 +202,7 @@ class Step:
             )  # fmt: skip
 
     def _final_error(self, record: wire.StepResult, error: BaseException | None) -> BaseException | None:
-        """If the step has failed for good, add the exception to the record, and return the one to raise."""
+        """If the step has failed permanently, add the exception to the record, and return the one to raise."""
         if error is None or record.status != types.CHECKPOINT_STATUS_FAILED:
             return None
         if isinstance(error, Exception):

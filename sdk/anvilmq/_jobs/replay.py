@@ -283,7 +283,7 @@ class Replay:
         self._durable_tasks.discard(task)
         self._busy_since.pop(task, None)
         if self.suspended and not task.cancelled():
-            task.exception()  # Otherwise asyncio logs that nobody retrieved Suspended.
+            task.exception()  # Otherwise asyncio logs that Suspended was never retrieved.
         self._poke()
 
     def _poke(self) -> None:
@@ -320,7 +320,7 @@ class Replay:
         if self._running and not self._saved_turns:
             return
         survey = self._survey()
-        if any(self._is_patient_with(busy, loop.time()) for busy in survey.busy):
+        if any(self._keeps_waiting_for(busy, loop.time()) for busy in survey.busy):
             return
         # No branch can reach the next saved turn, because it was cancelled or the handler has changed.
         turn = min((turn for turn in self._by_turn if turn in self._saved_turns), default=0)
@@ -345,13 +345,13 @@ class Replay:
         package = str(getattr(host.definition.fn, "__module__", "")).partition(".")[0]
         return branches.survey(coroutines, self._inside, awaited, package)
 
-    def _is_patient_with(self, busy: branches.Busy, now: float) -> bool:
-        if busy.patience_s == branches.BACKGROUND_S and not self._waits_for_background:
+    def _keeps_waiting_for(self, busy: branches.Busy, now: float) -> bool:
+        if busy.limit_s == branches.BACKGROUND_S and not self._waits_for_background:
             return False
         # Waiting must not use up the attempt's own time.
         timeout_s = self._host.delivery.attempt_timeout_ms / 1_000
-        patience_s = min(busy.patience_s, timeout_s / 2) if timeout_s else busy.patience_s
-        return now < self._busy_since.setdefault(busy.task, now) + patience_s
+        limit_s = min(busy.limit_s, timeout_s / 2) if timeout_s else busy.limit_s
+        return now < self._busy_since.setdefault(busy.task, now) + limit_s
 
     def _end_run(self, survey: branches.Survey) -> None:
         """Handle a run in which no branch can continue."""
@@ -377,7 +377,7 @@ class Replay:
             task.cancel()
 
     def _report_races(self, survey: branches.Survey, waits: list[wire.Wait]) -> None:
-        if stalled := [busy for busy in survey.busy if busy.patience_s > branches.LOCKED_S]:
+        if stalled := [busy for busy in survey.busy if busy.limit_s > branches.LOCKED_S]:
             self._warn(
                 f"the job suspended while a task was still busy outside any step ({stalled[0].location}). "
                 "If the job needs that work, move it into a step."

@@ -98,7 +98,7 @@ class DurableRun:
                 await self._env.advance(self._rng.choice(["500ms", "2s"]))
                 if await handle.state() in ("completed", "failed"):
                     break
-                await self._answer(handle)
+                await self._send_values(handle)
             else:
                 return f"stuck: {await handle.why()}"
             try:
@@ -106,7 +106,7 @@ class DurableRun:
             except errors.JobFailed as error:
                 return error.error_type.rpartition(".")[2]
 
-    async def _answer(self, handle):
+    async def _send_values(self, handle):
         why = await handle.why()
         for wait in why.checkpoints if why else ():
             if wait.kind == "message_wait":

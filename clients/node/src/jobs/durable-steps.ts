@@ -139,7 +139,7 @@ export class Steps {
     }
   }
 
-  /** Returns the backoff to use instead of the job's, if any, or undefined if the step has failed for good. */
+  /** Returns the backoff to use instead of the job's, if any, or undefined if the step has failed permanently. */
   async #planRetry(options: StepOptions, thrown: unknown, tries: number): Promise<Init<api.StepResult> | undefined> {
     const { attempt } = this.run;
     const maxAttempts = options.attempts ?? attempt.delivery.maxAttempts;

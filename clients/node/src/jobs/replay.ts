@@ -153,10 +153,10 @@ export class Replay {
     if (saved && saved !== this.#unreached.turn) {
       this.#unreached = { turn: saved, until: performance.now() + (saved === this.cancelTurn ? 0 : UNREACHED_TURN_MS) };
     }
-    const patienceMs =
+    const remainingMs =
       Math.max(saved && this.#unreached.until, this.#lateNames.size && this.#lateUntil) - performance.now();
-    if (patienceMs > 0) {
-      this.#timer = setTimeout(() => this.#schedule(), patienceMs);
+    if (remainingMs > 0) {
+      this.#timer = setTimeout(() => this.#schedule(), remainingMs);
       return false;
     }
     // No branch is going to reach the next saved turn, for example because the processor has changed.

@@ -32,7 +32,7 @@ def discard(tx: Transaction, job: Job, names: Sequence[str]) -> None:
 
 def failed_calls(tx: Transaction, jobs: Sequence[Job], allowed: list[str] | None) -> list[Job]:
     """Return the jobs to retry together with these: the called jobs that made them fail, and their failed descendants."""
-    found: dict[int, Job] = {}
+    retried: dict[int, Job] = {}
     callers = [job.number for job in jobs if job.durable]
     while callers:
         stored = checkpoint_rows.load(tx.db, callers, steps=False).values()
@@ -47,15 +47,15 @@ def failed_calls(tx: Transaction, jobs: Sequence[Job], allowed: list[str] | None
                 if tree.parents[node.number] in chosen and not node.called and _is_retryable(node, allowed):
                     chosen[node.number] = node
             callers += [node.number for node in chosen.values() if node.durable]
-            found |= chosen
+            retried |= chosen
     given = {job.number for job in jobs}
-    return [found[number] for number in sorted(found.keys() - given, reverse=True)]
+    return [retried[number] for number in sorted(retried.keys() - given, reverse=True)]
 
 
 def without_handled_calls(tx: Transaction, jobs: Sequence[Job], nodes: Sequence[Job]) -> list[Job]:
     """Leave out the calls whose failure a handler among the nodes has caught, and their descendants.
 
-    The handler has taken another path, so a retry of its whole flow must not carry out that work after all.
+    The handler has taken another path, so a retry of its whole flow must not run those calls again.
     """
     stored = checkpoint_rows.load(tx.db, [node.number for node in nodes if node.durable], steps=False).values()
     calls = (call for calls in stored for call in calls if call.status is Status.FAILED and not call.details.ended_job)
