@@ -150,7 +150,10 @@ def job(
     # Without a podFailurePolicy, a pod that is being deleted fails its Job whatever its exit code. The runner then
     # decides whether to replace it.
     spec = {"backoffLimit": 0, **({"activeDeadlineSeconds": timeout_s} if timeout_s else {}), "template": template}
-    owner = pool_owner(pool.name, pool.uid) | (msgspec.structs.asdict(handler.owner) if handler.owner else {})
+    owner = pool_owner(pool.name, pool.uid)
+    if handler.owner:
+        # A CronJob deletes the finished Jobs of any controller with its name, and an import keeps the CronJob's name.
+        owner |= msgspec.structs.asdict(handler.owner) | {"controller": False}
     metadata = {
         "name": attempt.job_name(handler.name, replacement),
         "namespace": pool.namespace,

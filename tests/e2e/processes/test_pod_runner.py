@@ -239,7 +239,7 @@ async def test_managed_handler_uses_the_latest_template_and_stops_when_its_job_i
         handle = await rig.add(None, max_attempts=3)
         job = await rig.next_job()
         assert job["spec"]["template"]["spec"]["containers"][0]["image"] == "edited"
-        assert owner.items() <= job["metadata"]["ownerReferences"][0].items()
+        assert (owner | {"controller": False}).items() <= job["metadata"]["ownerReferences"][0].items()
         rig.api.drop("Job", job["metadata"]["name"])
         with pytest.raises(JobFailed, match="was deleted"):
             await handle.result(timeout=WAIT)
