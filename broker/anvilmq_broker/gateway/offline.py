@@ -11,7 +11,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.flows import graph, template
+from anvilmq_broker.domain.flows import conditions, graph, template
 from anvilmq_broker.domain.messages.templates import TemplateSpec
 from anvilmq_broker.domain.queues import limits as store_limits
 from anvilmq_broker.gateway.convert.flows import FlowParser
@@ -31,7 +31,7 @@ def check_template(message: FlowTemplate) -> TemplateSpec:
     """Return a template as UpsertFlowTemplate would store it."""
     # Parsing clears the payloads.
     spec = parse_template(FlowParser(Limits(), {}, lambda _queue: None), copy.deepcopy(message))
-    _unwrap(template.check(spec, store_limits.NONE))
+    _unwrap(template.check(spec, store_limits.NONE) or next(conditions.impossible(spec), None))
     return spec
 
 

@@ -40,7 +40,7 @@ class FlowParameter(_message.Message):
     def __init__(self, name: _Optional[str] = ..., type: _Optional[_Union[ParameterType, str]] = ..., default_json: _Optional[str] = ..., description: _Optional[str] = ..., enum_json: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class FlowTemplate(_message.Message):
-    __slots__ = ("name", "description", "parameters", "root", "owner", "content_hash", "node_count", "created_at_ms", "updated_at_ms")
+    __slots__ = ("name", "description", "parameters", "root", "owner", "content_hash", "node_count", "created_at_ms", "updated_at_ms", "warnings")
     NAME_FIELD_NUMBER: _ClassVar[int]
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
     PARAMETERS_FIELD_NUMBER: _ClassVar[int]
@@ -50,6 +50,7 @@ class FlowTemplate(_message.Message):
     NODE_COUNT_FIELD_NUMBER: _ClassVar[int]
     CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     UPDATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     name: str
     description: str
     parameters: _containers.RepeatedCompositeFieldContainer[FlowParameter]
@@ -59,7 +60,8 @@ class FlowTemplate(_message.Message):
     node_count: int
     created_at_ms: int
     updated_at_ms: int
-    def __init__(self, name: _Optional[str] = ..., description: _Optional[str] = ..., parameters: _Optional[_Iterable[_Union[FlowParameter, _Mapping]]] = ..., root: _Optional[_Union[_types_pb2.FlowNode, _Mapping]] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., content_hash: _Optional[str] = ..., node_count: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., description: _Optional[str] = ..., parameters: _Optional[_Iterable[_Union[FlowParameter, _Mapping]]] = ..., root: _Optional[_Union[_types_pb2.FlowNode, _Mapping]] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., content_hash: _Optional[str] = ..., node_count: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class UpsertFlowTemplateRequest(_message.Message):
     __slots__ = ("template", "dry_run", "adopt")

@@ -86,8 +86,12 @@ class Model:
             step.status = "skipped_by_failure"
         elif step.run_if == "failed" and not any_failed:
             step.status = "skipped"
+        elif any(other.counts_as_failed for other in missing):
+            step.status = "skipped_by_failure"
         elif missing:
-            step.status = "skipped_by_failure" if any(other.counts_as_failed for other in missing) else "skipped"
+            condition = self.steps[step.when].status if step.when else "completed"
+            is_decided = condition == "completed" or (condition == "skipped" and not step.is_signal)
+            step.status = "skipped" if is_decided else "failed"
         elif step.when and "go" not in self.steps[step.when].result:
             step.status = "failed"
         elif step.when and not self.steps[step.when].result["go"]:

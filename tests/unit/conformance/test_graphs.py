@@ -75,10 +75,10 @@ def test_nodes_without_a_job_are_never_delivered(store):
 def test_a_condition_skips_a_step_without_failing_the_flow(store):
     graph = sales(store)
     graph.complete("list", {"files": []})
-    assert graph.complete("check", {"suspicious": 1}) == {"tables": []}
+    assert graph.complete("check", {"suspicious": False}) == {"tables": []}
     graph.complete("publish", "done")
     assert [graph.states()[name] for name in ("", "approve", "alert")] == ["completed", "skipped", "skipped"]
-    assert graph.job("approve").finish_message == "skipped because 1 is not one of [true]"
+    assert graph.job("approve").finish_message == "skipped because false is not one of [true]"
     assert graph.result() == {"publish": "done"}
 
 
@@ -173,10 +173,10 @@ def test_too_many_items_or_no_array_fail_the_loop(store, items, problem):
 
 
 @rule("9.6")
-def test_results_that_are_too_large_together_fail_the_loop(store):
+def test_results_that_are_too_large_together_are_omitted_from_the_flow(store):
     graph = add_graph(store, step("loop", data="same", for_each=[1, 2]))
     assert [graph.complete("loop", LARGE), graph.complete("loop", LARGE)] == ["same", "same"]
-    assert "the limit is 262144" in graph.job("loop").finish_message
+    assert (b"the limit is 262144" in graph.job("loop").result, graph.result()) == (True, {})
 
 
 @rule("9.6")

@@ -132,6 +132,9 @@ def _unknown_step(name: str, names: Collection[str]) -> str:
 
 def _check_options(node: NewNode) -> None:
     step = step_of(node)
+    for field, text in references.string_fields(node.job):
+        if references.is_mentioned(text):
+            raise _Invalid(f"job.{field}", "results and items cannot be used here; pass the value in the job's data")
     if step.when is not None:
         field = "when.not_in_json" if step.when.negated else "when.in_json"
         if len(step.when.options) > MAX_OPTIONS:

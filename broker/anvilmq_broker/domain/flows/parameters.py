@@ -109,6 +109,16 @@ def bind(
     return bound
 
 
+def excludes(parameter: Parameter, options: Sequence[str]) -> str:
+    """Describe a parameter's values if none of them equals any of these JSON scalars, or else return ""."""
+    values = [
+        int(value) if isinstance(value, float) and value.is_integer() else value for value in map(_decode, options)
+    ]
+    if not (typed := [value for value in values if _has_type(parameter, value)]):
+        return _type(parameter).name
+    return "" if any(_is_allowed(parameter, value) for value in typed) else f"one of {', '.join(parameter.enum_json)}"
+
+
 def _declared_values(parameter: Parameter, path: str) -> list[tuple[str, str]]:
     texts = [(f"{path}.enum_json[{n}]", text) for n, text in enumerate(parameter.enum_json)]
     return texts if parameter.default_json is None else [*texts, (f"{path}.default_json", parameter.default_json)]

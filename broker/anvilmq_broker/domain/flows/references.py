@@ -22,6 +22,8 @@ MAX_FIELDS: Final = 10
 FORMS: Final = "'$(steps.NAME.result)', '$(steps.NAME.result.FIELD)', '$(item)' or '$(item.FIELD)'"
 """The valid forms of a reference, for error messages."""
 JSON_TYPES: Final = ("", "application/json")
+UNAVAILABLE: Final = "text/vnd.anvilmq.unavailable"
+"""The content type of a loop's result that could not be built. The result is then the reason."""
 _REFERENCE: Final = re.compile(r"(?:steps\.(?P<step>[^.]+)\.result|item)(?P<path>(?:\.[^.\x00-\x1f]+)*)")
 _INDEX: Final = re.compile(r"0|[1-9][0-9]{0,8}")
 _Members = dict[str, msgspec.Raw] | list[msgspec.Raw]
@@ -49,6 +51,28 @@ def parse(name: str) -> Reference | None:
     if len(path) > MAX_FIELDS:
         raise SubstitutionError(f"{_quote(name)} has {len(path)} fields, but the limit is {MAX_FIELDS}")
     return Reference(match["step"] or "", path)
+
+
+def string_fields(job: NewJob) -> list[tuple[str, str]]:
+    """Return (field, value) for each string field that supports placeholders."""
+    return [
+        ("idempotency_key", job.key),
+        ("group_id", job.group_id),
+        ("custom_id", job.custom_id),
+        *((f"labels.{key}", text) for key, text in (job.labels or {}).items()),
+        *((f"headers.{key}", text) for key, text in (job.headers or {}).items()),
+    ]
+
+
+def is_mentioned(text: str) -> bool:
+    """Return whether a string contains a reference."""
+    return any(_REFERENCE.fullmatch(name) for name in re.findall(r"(?<!\$)\$\(([^()]*)\)", text))
+
+
+def steps_in(document: bytes) -> set[str]:
+    """Return the steps whose results a compiled document refers to."""
+    names = (_name_in(token) for token in document.split(DEFERRED_MARK)[1::2])
+    return {reference.step for name in names if (reference := parse(name)) and reference.step}
 
 
 def in_payload(job: NewJob) -> bool:
@@ -81,6 +105,8 @@ class Source:
 
     def get(self, path: tuple[str, ...] = ()) -> bytes:
         """Return the JSON value at a path. Raise LookupError with an explanation if there is none."""
+        if self._content_type == UNAVAILABLE:
+            raise LookupError(f"is not available, because {self._data.decode(errors='replace')}")
         if not self.is_json:
             raise LookupError("is not JSON")
         value: bytes | msgspec.Raw = self._data
@@ -116,7 +142,7 @@ def resolve(document: bytes, sources: Mapping[str, Source], max_bytes: int) -> b
     size, values = sum(map(len, pieces[::2])), dict[bytes, bytes]()
     for token, count in Counter(pieces[1::2]).items():
         is_whole = token.startswith(b'"')
-        name = msgspec.json.decode(token if is_whole else b'"%s"' % token, type=str)
+        name = _name_in(token)
         value = _value(name, sources)
         values[token] = value if is_whole else _as_text(name, value)
         size += count * len(values[token])
@@ -130,6 +156,10 @@ def describe(document: bytes) -> str:
     """Name a compiled document in an error message."""
     source = to_source(document).decode(errors="replace").strip('"')
     return repr(source if len(source) <= 200 else f"{source[:199]}…")
+
+
+def _name_in(token: bytes) -> str:
+    return msgspec.json.decode(token if token.startswith(b'"') else b'"%s"' % token, type=str)
 
 
 def _value(name: str, sources: Mapping[str, Source]) -> bytes:

@@ -16,7 +16,7 @@ from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import HELD, UNRESOLVED, Change, Context, Gate, Job, truncate_message
 from anvilmq_broker.domain.jobs.transitions import finish
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.graphs import Condition, RunIf, Step
+from anvilmq_broker.domain.messages.graphs import Condition, RunIf, Step, StepKind
 from anvilmq_broker.domain.queues.limits import MAX_RESULT_BYTES
 from anvilmq_broker.domain.state import FinishReason, State
 
@@ -69,8 +69,21 @@ def skip_for_dependencies(job: Job, step: Step, dependencies: Sequence[Outcome],
     if not missing:
         return None
     cause = max(missing, key=lambda outcome: outcome.counts_as_failed)
+    if step.when is not None and not cause.counts_as_failed and (unknown := _undecided_by(step, step.when, missing)):
+        problem = f"its condition cannot be evaluated, because step {unknown.name!r} {unknown.verb}"
+        return fail(job, f"{problem}; retry the flow from that step", now_ms)
     reason = FinishReason.DEPENDENCY_FAILED if cause.counts_as_failed else FinishReason.CONDITION_NOT_MET
     return _skip(job, reason, f"it needs the result of step {cause.name!r}, which {cause.verb}", now_ms)
+
+
+def _undecided_by(step: Step, when: Condition, missing: Sequence[Outcome]) -> Outcome | None:
+    """Return a step whose missing result leaves a condition undecided.
+
+    A job whose condition uses a skipped step belongs to the same branch, and is skipped with it. An approval is not.
+    """
+    needed = references.steps_in(when.value)
+    is_approval = step.kind is StepKind.SIGNAL
+    return next((one for one in missing if one.name in needed and (is_approval or one.reason not in SKIPPED)), None)
 
 
 def check_inputs(job: Job, used: Sequence[Outcome], now_ms: int) -> Change | None:
@@ -80,13 +93,20 @@ def check_inputs(job: Job, used: Sequence[Outcome], now_ms: int) -> Change | Non
     return fail(job, f"the results that it refers to total {size} bytes, but the limit is {MAX_INPUT_BYTES}", now_ms)
 
 
-def skip_for_condition(job: Job, when: Condition, sources: Mapping[str, Source], now_ms: int) -> Change | None:
+def skip_for_condition(
+    job: Job, when: Condition, sources: Mapping[str, Source], now_ms: int, *, is_approval: bool
+) -> Change | None:
     """Skip a step if its condition is not met. Raise SubstitutionError if the value cannot be resolved."""
     text = references.resolve(when.value, sources, MAX_INPUT_BYTES)
     value = _comparable(text)
     if any(value == _comparable(option.encode()) for option in when.options) != when.negated:
         return None
     shown = text[:100].decode(errors="ignore")
+    # Skipping an approval lets the later steps through, so the comparison must have been meaningful.
+    if is_approval and references.steps_in(when.value) and not _is_comparable(text, when.options):
+        raise SubstitutionError(
+            f"its condition cannot be evaluated, because {shown} has another type than [{', '.join(when.options)}]"
+        )
     relation = "is one of" if when.negated else "is not one of"
     return _skip(job, FinishReason.CONDITION_NOT_MET, f"{shown} {relation} [{', '.join(when.options)}]", now_ms)
 
@@ -98,6 +118,16 @@ def _comparable(text: bytes) -> object:
     except (msgspec.DecodeError, RecursionError):
         return object()
     return isinstance(value, bool), value
+
+
+def _is_comparable(text: bytes, options: Sequence[str]) -> bool:
+    """Return whether a value has the JSON type of one of the options. Any value can be compared with null."""
+
+    def kind(document: bytes) -> bytes:
+        first = document.lstrip()[:1]
+        return b"0" if first in b"-0123456789" else first.replace(b"f", b"t")
+
+    return not {kind(text), b"n"}.isdisjoint(kind(option.encode()) for option in options)
 
 
 def items_of(step: Step, sources: Mapping[str, Source]) -> list[msgspec.Raw]:
@@ -188,12 +218,19 @@ def array_bytes(items: Sequence[Outcome]) -> int:
     return 1 + sum((item.result_bytes or len("null")) + 1 for item in items)
 
 
-def array_result(sources: Mapping[str, Source]) -> bytes:
-    """Build the result of a FOR_EACH step. Raise SubstitutionError if an item's result is not JSON."""
-    for name, source in sources.items():
-        if not source.is_json:
-            raise SubstitutionError(f"the result of item {name} is not JSON")
-    return b"[%s]" % b",".join(source.get() for source in sources.values())
+def array_result(items: Sequence[Outcome], sources: Mapping[str, Source]) -> tuple[bytes, str]:
+    """Return the result of a FOR_EACH step and its content type. `sources` has each item's name after a dot.
+
+    If there can be no array, the result is the reason, which fails only the steps that refer to it.
+    """
+    if (size := array_bytes(items)) > MAX_RESULT_BYTES:
+        remedy = "store the data elsewhere and return a reference"
+        problem = f"the results of its items total {size} bytes, but the limit is {MAX_RESULT_BYTES}; {remedy}"
+    elif binary := next((item for item in items if not sources[f".{item.name}"].is_json), None):
+        problem = f"the result of item {binary.name} is not JSON"
+    else:
+        return b"[%s]" % b",".join(sources[f".{item.name}"].get() for item in items), ""
+    return problem.encode(), references.UNAVAILABLE
 
 
 def _skip(job: Job, reason: FinishReason, cause: str, now_ms: int) -> Change:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import ids, ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.flows import flow, graph, parameters, substitution
+from anvilmq_broker.domain.flows import conditions, flow, graph, parameters, references, substitution
 from anvilmq_broker.domain.messages.adding import NewJob, PolicyPatch
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
@@ -107,7 +107,7 @@ def unused_parameters(spec: TemplateSpec) -> list[str]:
     for node in spec.nodes:
         documents = [node.job.data, *(dict(graph.documents(node)).values() if node.step else ())]
         for text in (
-            *(text for _, text in _string_fields(node.job)),
+            *(text for _, text in references.string_fields(node.job)),
             *(one.decode(errors="replace") for one in documents),
         ):
             with suppress(substitution.SubstitutionError):  # A binary payload has no placeholders.
@@ -117,7 +117,7 @@ def unused_parameters(spec: TemplateSpec) -> list[str]:
 
 def _problems(job: NewJob, known: list[str]) -> Iterator[tuple[str, str]]:
     """Yield (field, message) for each field that has an invalid placeholder."""
-    for field, text in _string_fields(job):
+    for field, text in references.string_fields(job):
         try:
             substitution.check(text, known)
         except substitution.SubstitutionError as error:
@@ -146,6 +146,11 @@ def path_by_key(nodes: Sequence[NewNode], index: int) -> str:
 
 def upsert(stored: Template | None, command: UpsertTemplate, now_ms: int) -> Upserted | Rejection:
     """Create or update a template, with the same ownership and idempotency rules as a scheduler (rule 6.7)."""
+    # A template that an earlier release accepted can be applied again, and carries a warning instead.
+    if (stored is None or stored.spec != command.spec) and (
+        impossible := next(conditions.impossible(command.spec), None)
+    ):
+        return impossible
     if stored is None:
         created = Template(command.name, command.spec, content_hash(command.spec), now_ms, now_ms, command.owner)
         return Upserted(UpsertOutcome.CREATED, created)
@@ -173,6 +178,7 @@ def record(template: Template, *, nodes: bool = True) -> TemplateRecord:
         sum(node.step is None or node.parent >= 0 for node in template.spec.nodes),
         template.created_ms,
         template.updated_ms,
+        [rejection.message for rejection in conditions.impossible(template.spec)],
     )
 
 
@@ -377,17 +383,6 @@ def _check_rendered_job(job: NewJob, bounds: limits.Limits) -> Rejection | None:
 
 def _invalid_field(field: str, message: str) -> Rejection:
     return Rejection("INVALID_FIELD", f"{field}: {message}", field)
-
-
-def _string_fields(job: NewJob) -> list[tuple[str, str]]:
-    """Return (field, value) for each string field that supports placeholders."""
-    return [
-        ("idempotency_key", job.key),
-        ("group_id", job.group_id),
-        ("custom_id", job.custom_id),
-        *((f"labels.{key}", text) for key, text in (job.labels or {}).items()),
-        *((f"headers.{key}", text) for key, text in (job.headers or {}).items()),
-    ]
 
 
 def _hash_supplied(name: str, text: str) -> bytes:

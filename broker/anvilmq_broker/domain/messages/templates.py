@@ -38,6 +38,7 @@ class TemplateRecord(Value, frozen=True):
     node_count: int
     created_at_ms: int
     updated_at_ms: int
+    warnings: list[str] = []
 
 
 class UpsertTemplate(msgspec.Struct, frozen=True, array_like=True, tag=24):

@@ -108,6 +108,7 @@ def template_message(record: TemplateRecord) -> pb.FlowTemplate:
         node_count=record.node_count,
         created_at_ms=record.created_at_ms,
         updated_at_ms=record.updated_at_ms,
+        warnings=record.warnings,
     )
     if record.spec.nodes:
         message.root.CopyFrom(template_tree_message(record.spec.nodes))

@@ -20,6 +20,7 @@ from anvilmq.cli.operations.paging import pages
 from anvilmq.cli.output.messages import describe_error
 from anvilmq.tooling import health, job_reasons, time_text
 from anvilmq_proto.v1 import system_service_pb2 as system
+from anvilmq_proto.v1.flow_template_service_pb2 import ListFlowTemplatesRequest
 from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest
 
@@ -132,6 +133,7 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
         (["storage"], _check_storage),
         (["workers", "attempts"], _check_queues),
         (["schedules"], _check_schedules),
+        ([], _check_templates),
     ):
         try:
             async for finding in check(admin):
@@ -207,6 +209,13 @@ async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:
         yield Finding("schedules", "warning", f"stopped or failing: {_list_names(unhealthy)}", remedy)
     else:
         yield Finding("schedules", "ok", "no schedule reports a problem")
+
+
+async def _check_templates(admin: Admin) -> AsyncIterator[Finding]:
+    async for page in pages(admin.list_flow_templates, ListFlowTemplatesRequest(), lambda page: page.templates, None):
+        for template in page.templates:
+            for warning in template.warnings:
+                yield Finding("templates", "warning", f"{template.name}: {warning}", "Correct and apply the template.")
 
 
 def _list_names(names: list[str]) -> str:

@@ -84,6 +84,7 @@ def template(now_ms: int) -> View[templates.FlowTemplate]:
             ("Parameters", "\n".join(_parameter(parameter) for parameter in template.parameters)),
             ("Nodes", str(template.node_count or "")),
             ("Steps" if template.root.HasField("graph") else "Tree", "\n".join(tree_lines(template.root))),
+            ("Warnings", "\n".join(template.warnings)),
             ("Owner", _owner(template)),
             ("Hash", template.content_hash),
             ("Created", time_text.relative(template.created_at_ms, now_ms)),

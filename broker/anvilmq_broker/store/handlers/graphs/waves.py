@@ -180,11 +180,12 @@ class Wave:
 
     def _start(self, job: Job, node: NewNode, sources: Sources) -> None:
         step, now = graph.step_of(node), self._tx.now_ms
-        if step.when is not None and (skip := step_rules.skip_for_condition(job, step.when, sources, now)):
+        is_approval = step.kind is StepKind.SIGNAL
+        if step.when and (skip := step_rules.skip_for_condition(job, step.when, sources, now, is_approval=is_approval)):
             self._changes.append(skip)
         elif step.kind is StepKind.JOB:
             self._release(job, node.job.data if references.in_payload(node.job) else None, sources)
-        elif step.kind is StepKind.SIGNAL:
+        elif is_approval:
             self._await_signal(job, step.timeout_ms)
         else:
             created = self._create_items(job, node, step_rules.items_of(step, sources))
@@ -258,17 +259,12 @@ class Wave:
         removed = [Outcome(0, name) for name in expected if name not in present]
         if failed := [item for item in items if not item.completed] + removed:
             self._fail_by(job, "item", failed)
-        elif (size := step_rules.array_bytes(items)) > MAX_RESULT_BYTES:
-            raise SubstitutionError(
-                f"the results of its items total {size} bytes, but the limit is {MAX_RESULT_BYTES}; "
-                "store the data elsewhere and return a reference"
-            )
         else:
-            self._complete(job, step_rules.array_result({item.name: sources[f".{item.name}"] for item in items}))
+            self._complete(job, *step_rules.array_result(items, sources))
 
-    def _complete(self, job: Job, result: bytes) -> None:
+    def _complete(self, job: Job, result: bytes, content_type: str = "") -> None:
         self._tx.staged.bytes += len(result)
-        self._changes.append(step_rules.complete(job, result, self._tx.now_ms))
+        self._changes.append(step_rules.complete(job, result, self._tx.now_ms, content_type))
 
     def _fail_by(self, job: Job, noun: str, failed: list[Outcome]) -> None:
         first = self._jobs.get(failed[0].number)
