@@ -141,6 +141,7 @@ class Env:
         self._runs: Counter[str] = Counter()
         self._crashes: set[asyncio.Task[None]] = set()
         self._ended = asyncio.Event()
+        self._yielding = asyncio.Lock()
         self._worker: Worker | None = None
         self._gate = ClaimGate(())
         self._create_io: Callable[[Clock], EnvIo] = EnvIo
@@ -342,12 +343,14 @@ class Env:
         # iterations.
         ready: Sequence[object] | None = vars(self._loop).get("_ready")
         idle = 0
-        for _ in range(MAX_ITERATIONS):
-            await asyncio.sleep(0)
-            idle = 0 if ready else idle + 1
-            if idle > (_IDLE_ITERATIONS if ready is not None else 10 * _IDLE_ITERATIONS):
-                return
-            self._check_runaway()
+        # Two tasks that yield at the same time would keep the loop busy for each other.
+        async with self._yielding:
+            for _ in range(MAX_ITERATIONS):
+                await asyncio.sleep(0)
+                idle = 0 if ready else idle + 1
+                if idle > (_IDLE_ITERATIONS if ready is not None else 10 * _IDLE_ITERATIONS):
+                    return
+                self._check_runaway()
         raise RuntimeError(f"the event loop never became idle. Handler runs so far: {dict(self._runs)}")
 
     def _check_runaway(self) -> None:

@@ -388,3 +388,10 @@ async def test_result_timeout_uses_simulated_time(shop: Shop) -> None:
         await env.advance("1s")
         with pytest.raises(errors.WaitTimeout):
             await waiting
+
+
+async def test_two_tasks_can_advance_the_clock_at_the_same_time():
+    async with testing.env(Anvil(), work=False) as env:
+        start = env.now
+        await asyncio.gather(env.advance("0s"), env.advance("0s"))
+        assert env.now == start

@@ -42,7 +42,7 @@ STEPS = [
     {"name": "a", "job": NODE_JOB, "optional": True},
     {"name": "b", "job": LIFO, "depends_on": ["a"], "run_if": "RUN_IF_FINISHED", "for_each_json": "[1]", "parallelism": 2},
     {"name": "c", "signal": {"timeout_ms": 5}, "when": {"value_json": '"$(params.p)"', "in_json": ["1"]}},
-    {"name": "d", "job": PLAIN, "when": {"value_json": '"$(params.p)"', "not_in_json": ["2"]}},
+    {"name": "d", "job": PLAIN, "when": {"value_json": '"$(params.p)"', "not_in_json": ["1"]}},
 ]  # fmt: skip
 PARAMETER = {"name": "p", "type": "PARAMETER_TYPE_INTEGER", "default_json": "1", "description": "d", "enum_json": ["1"]}
 CHILDREN = [
@@ -67,9 +67,10 @@ SCHEDULERS = [
         "max_catch_up_runs": 5,
         "starting_deadline_ms": 6_000,
         "suspended": True,
+        "overdue_after_ms": 7_000,
         "description": "d",
     },
-    {"schedule": {"every_ms": 60_000, "offset_ms": 1_000}, "job": LIFO},
+    {"schedule": {"every_ms": 60_000, "offset_ms": 1_000}, "job": LIFO, "latest_waits": True},
     {"schedule": {"cron": "@manual"}, "flow": {"template": "stored", "parameters_json": '{"p":1}'}},
 ]
 CONFIG = {
