@@ -72,15 +72,24 @@ async def test_each_message_is_consumed_once_and_in_order_across_kills(tmp_path)
             WorkerProcess(broker, tmp_path / "worker", "q", shop=APP, flags=("--concurrency", "4"))
         )
 
-    async def wait_for_a_run():
-        size = journal.stat().st_size
-        async with asyncio.timeout(120):
-            while journal.stat().st_size == size:  # noqa: ASYNC110
+    def read_journal():
+        for line in reader.readlines():
+            wait, value = line.split()
+            seen[wait].add(value)
+        return len(seen)
+
+    async def wait_for_progress():
+        """Wait until more waits have ended, so that a slow machine does more than replay between kills."""
+        target = read_journal() + JOBS
+        async with asyncio.timeout(240):
+            while read_journal() < target:  # noqa: ASYNC110
                 await asyncio.sleep(0.02)
 
     journal, rng, settings = tmp_path / "journal", random.Random(0), {}
     journal.touch()
+    seen = defaultdict(set)
     with ExitStack() as stack:
+        reader = stack.enter_context(journal.open())
         if os.environ.get("ANVILMQ_TEST_DATABASES") == "postgres":
             settings = {
                 "ANVILMQ_STORE": "postgres",
@@ -93,7 +102,7 @@ async def test_each_message_is_consumed_once_and_in_order_across_kills(tmp_path)
             for _ in range(JOBS):
                 group.create_task(senders.run())
             for victim in itertools.islice(itertools.cycle(["worker", "engine", "worker", "engine", "broker"]), KILLS):
-                await wait_for_a_run()
+                await wait_for_progress()
                 await asyncio.sleep(rng.uniform(0, 0.2))
                 if victim == "broker":
                     broker.kill_all()
@@ -105,10 +114,7 @@ async def test_each_message_is_consumed_once_and_in_order_across_kills(tmp_path)
                     worker.__exit__(None, None, None)
                     worker = start_worker()
             senders.stopping = True
+        read_journal()
     print(f"{KILLS} kills; {senders.checked} messages were consumed once and in order")
-    seen = defaultdict(set)
-    for line in journal.read_text().splitlines():
-        wait, value = line.split()
-        seen[wait].add(value)
     assert len(seen) >= senders.checked > 0
     assert {wait: values for wait, values in seen.items() if len(values) > 1} == {}
