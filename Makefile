@@ -139,7 +139,7 @@ e2e-bullmq-long: ## Compare 10 times as many generated cases with BullMQ, and me
 	@DIFFERENTIAL_SCALE=10 GETTER_JOBS=100000 $(MAKE) --no-print-directory e2e-node ARGS="-k 'both_sides or getters_transfer'"
 
 .PHONY: e2e-applications
-e2e-applications: ## Migrate Next.js and NestJS applications from BullMQ, with npm and pnpm
+e2e-applications: ## Migrate Next.js, NestJS and esbuild applications from BullMQ, with npm and pnpm
 	@$(MAKE) --no-print-directory e2e-node ARGS="-o python_files=slow_applications.py"
 
 .PHONY: e2e-go

@@ -16,11 +16,13 @@ class Peer:
         package: The package's name on npm.
         types: The classes, options and event maps to compare. Both packages must export them.
         expressions: TypeScript for the types that a plain name does not select. `$` stands for the module.
+        installed_as: The name under which another release of the package is installed.
     """
 
     package: str
     types: tuple[str, ...]
     expressions: dict[str, str] = field(default_factory=dict)
+    installed_as: str = ""
 
     @property
     def suites(self) -> list[str]:
@@ -56,7 +58,7 @@ class Peer:
 
     @cached_property
     def _members(self) -> tuple[dict[str, set[str]], dict[str, set[str]]]:
-        return self._declared(self.package), self._declared(f"@anvilmq/client/{self.package}")
+        return self._declared(self.installed_as or self.package), self._declared(f"@anvilmq/client/{self.package}")
 
     def _declared(self, module: str) -> dict[str, set[str]]:
         types = {

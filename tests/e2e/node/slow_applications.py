@@ -7,7 +7,7 @@ import urllib.request
 import pytest
 
 from tests.e2e.node import applications
-from tests.e2e.node.commands import environment, run
+from tests.e2e.node.commands import CLIENT, environment, run
 from tests.support.broker_process import free_ports
 
 pytestmark = pytest.mark.timeout(2 * applications.TIMEOUT)
@@ -33,3 +33,10 @@ def test_next_application(tmp_path, broker_url):
                 assert json.load(response) == {"state": "waiting"}
         finally:
             server.terminate()
+
+
+def test_bullmq_application_runs_as_a_bundle(tmp_path, broker_url):
+    project = applications.migrate(tmp_path, "esbuild")
+    flags = ("--bundle", "--platform=node", f"--outfile={tmp_path}/bundle.js", "--log-level=error")
+    run(CLIENT / "node_modules/.bin/esbuild", "main.js", *flags, cwd=project)
+    assert run("node", "bundle.js", cwd=tmp_path, **applications.settings(broker_url)) == "42\n"

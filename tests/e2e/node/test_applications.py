@@ -69,11 +69,3 @@ def test_es_module_bundle_keeps_its_leases(tmp_path_factory, tmp_path, broker_ur
 @pytest.mark.timeout(applications.TIMEOUT)
 def test_nest_11_application_survives_a_clean_install(tmp_path, broker_url):
     applications.check_nest(tmp_path, broker_url, 11)
-
-
-@pytest.mark.timeout(applications.TIMEOUT)
-def test_bullmq_application_runs_as_a_bundle(tmp_path, broker_url):
-    project = applications.migrate(tmp_path, "esbuild")
-    flags = ("--bundle", "--platform=node", f"--outfile={tmp_path}/bundle.js", "--log-level=error")
-    run(CLIENT / "node_modules/.bin/esbuild", "main.js", *flags, cwd=project)
-    assert run("node", "bundle.js", cwd=tmp_path, **applications.settings(broker_url)) == "42\n"

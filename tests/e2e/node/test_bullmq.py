@@ -65,5 +65,10 @@ def test_guide_lists_every_unsupported_member():
     assert BULLMQ.undocumented() == []
 
 
+def test_guide_lists_every_unsupported_member_of_bullmq_5():
+    types = tuple(name for name in BULLMQ.types if name != "FlowProducerOptions")
+    assert Peer("bullmq", types, installed_as="bullmq5").undocumented() == []
+
+
 def test_scenarios_use_every_supported_member():
     assert BULLMQ.untested() == []

@@ -115,6 +115,7 @@ export class Job<
   /** The name of the worker that started the job most recently. */
   processedBy: string | undefined;
   readonly #queue: QueueName;
+  #isDiscarded = false;
 
   /** Creates an object without storing a job. Use `queue.add` or `Job.create` to store one. */
   constructor(queue: JobQueue, name: Name, data: Data, options: JobsOptions = {}, id?: string, stored?: Stored) {
@@ -231,6 +232,21 @@ export class Job<
 
   get prefix(): string {
     return this.#queue.prefix;
+  }
+
+  /** BullMQ 5's other name for `deduplicationId`. */
+  get debounceId(): string | undefined {
+    return this.deduplicationId;
+  }
+
+  /** @internal */
+  get isDiscarded(): boolean {
+    return this.#isDiscarded;
+  }
+
+  /** Keeps the job from being retried if the current attempt fails, as in BullMQ 5. */
+  discard(): void {
+    this.#isDiscarded = true;
   }
 
   async getState(): Promise<JobState | "unknown"> {

@@ -349,7 +349,7 @@ export class Queue<
     await this.connection.require("job_controls", "priority_filters");
     if (filter) await this.#checkChildRemoval(filter);
     const selection = { ...filter, includeIds: true, removeParents: true, keepForParent: true };
-    const [olderThanMs = grace, count = limit] = [toCount(grace, 0, Date.now()), toCount(limit ?? 0, 0)];
+    const [olderThanMs = grace, count = limit] = [toCount(grace, 0, Date.now()), toCount(limit ?? 0, -1)];
     const pages = filter ? await this.cleanJobs(olderThanMs, count, selection) : [];
     const ids = pages.flatMap(({ removedIds }) => removedIds);
     this.emit("cleaned", ids, type === "waiting" ? "wait" : type);

@@ -189,6 +189,7 @@ export class Attempt implements Sized {
   async planRetry(thrown: unknown, job: unknown): Promise<Retry> {
     const { attempt, maxAttempts, starts, headers } = this.delivery;
     if (this.holder.maxStarts && starts >= this.holder.maxStarts) return NO_RETRY;
+    if ((job as { isDiscarded?: boolean } | undefined)?.isDiscarded) return NO_RETRY;
     return this.planTry(thrown, job, { attempt, maxAttempts, strategy: headers[BACKOFF_HEADER] });
   }
 

@@ -115,7 +115,7 @@ test("jobs are counted and listed by state", async (t) => {
   ];
   assert.deepEqual(await Promise.all(totals), Object.values(counts));
   assert.deepEqual([await queue.count(), await queue.getJobCountByTypes("completed", "failed")], [8, 3]);
-  assert.equal(await queue.getDelayedCount(Date.now() + 1.5 * HOUR), 1);
+  assert.equal(await queue.getDelayedCount(Date.now() + 1.5 * HOUR), isBullmq5 ? 2 : 1);
   assert.deepEqual(await queue.getCountsPerPriority([0, 1, 5]), { 0: 3, 1: 1, 5: 0 });
   const lists = [
     queue.getWaiting(),

@@ -1,4 +1,4 @@
-// BullMQ 6 removed this API, so these scenarios run only against BullMQ 5 and the layer.
+// BullMQ 6 removed these features, so these scenarios run only against BullMQ 5 and the layer.
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { type TestContext, test } from "node:test";
@@ -53,4 +53,16 @@ test("debounce is another name for deduplication", async (t) => {
   const { queue } = setup5(t);
   const first = await queue.add("job", {}, { debounce: { id: "key" } });
   assert.deepEqual([(await queue.add("job", {}, { debounce: { id: "key" } })).id, await queue.count()], [first.id, 1]);
+  assert.equal(first.debounceId, "key");
+});
+
+test("a discarded job is not retried", async (t) => {
+  const { queue, work } = setup5(t);
+  const { id } = await queue.add("job", {}, { attempts: 3 });
+  work(async (job) => {
+    (job as unknown as Bull.Job).discard();
+    throw new Error("broken");
+  });
+  await eventually(() => queue.getFailedCount(), 1);
+  assert.equal((await queue.getJob(id as string))?.attemptsMade, 1);
 });

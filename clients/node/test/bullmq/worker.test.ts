@@ -314,9 +314,9 @@ test("a processor can release its deduplication ID", async (t) => {
 
 test("a processor file that fails to load is loaded again for the next job", async (t) => {
   const { queue, work } = setup(t);
-  const folder = mkdtempSync(join(tmpdir(), "processor-"));
-  t.after(() => rmSync(folder, { recursive: true }));
-  const file = join(folder, "processor.cjs");
+  const directory = mkdtempSync(join(tmpdir(), "processor-"));
+  t.after(() => rmSync(directory, { recursive: true }));
+  const file = join(directory, "processor.cjs");
   // Creating the directory succeeds only once.
   writeFileSync(
     file,
