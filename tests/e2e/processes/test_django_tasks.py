@@ -146,6 +146,18 @@ class Tests(TestCase):
         assert (stored.errors[0].exception_class, stored.enqueued_at) == (anvilmq.JobCancelled, cancelled.enqueued_at)
         assert stored.enqueued_at == self.env.now
 
+    def test_rejected_row_holds_back_only_its_group(self):
+        app.queue("full").update_sync(max_jobs=1)
+        export = app.ref("full", "export")
+        for number in range(3):
+            django_outbox.add(export, number, group_id="a")
+            relay.flush()
+        django_outbox.add(app.ref("other", "send"), 0)
+        assert (relay.flush(), relay._table.measure()[:2]) == (1, (2, 2))
+        app.queue("full").update_sync(max_jobs=10)
+        self.env.advance("30s")
+        assert (relay.flush(), [job.payload for job in export.jobs_sync(oldest_first=True)]) == (2, [0, 1, 2])
+
     def test_lazy_text_is_accepted_in_a_payload(self):
         handle = app.ref("other", "send").add_sync({"subject": gettext_lazy("Welcome")})
         assert handle.info_sync().payload == {"subject": "Welcome"}
@@ -178,4 +190,4 @@ def test_django_runs_tasks_and_jobs_in_its_test_cases(tmp_path):
     with Shell(tmp_path, {"DJANGO_SETTINGS_MODULE": "settings"}) as shell:
         for name, text in FILES.items():
             shell.write(Snippet("python", name, text))
-        shell.type(Command("python -m django test tests 2>&1", "…Ran 9 tests…OK…"))
+        shell.type(Command("python -m django test tests 2>&1", "…Ran 10 tests…OK…"))

@@ -138,6 +138,16 @@ def test_group_behind_a_rejected_row_resumes_at_once_and_in_order(engine, relay,
     assert (relay.flush(), payloads(mail)) == (20, list(range(21)))
 
 
+def test_rows_are_changed_one_key_at_a_time_for_mysql(engine, relay, monkeypatch):
+    app.queue("mail").update_sync(max_jobs=2)
+    commit(engine, *(outbox.insert(mail, number) for number in range(4)))
+    statements = []
+    sa.event.listen(engine, "before_cursor_execute", lambda *event: statements.append(event[2]))
+    monkeypatch.setattr(engine.dialect, "name", "mysql")
+    assert (relay.flush(), relay._table.measure()[:2]) == (2, (2, 2))
+    assert [statement for statement in statements if " IN " in statement] == []
+
+
 def test_row_that_fails_a_whole_request_is_singled_out(engine, relay, monkeypatch):
     async def require(features, timeout_s):
         if features:

@@ -8,7 +8,8 @@ from typing import Any, TypeVar, Unpack
 
 from django import db
 from django.apps import apps as installed_apps
-from django.db import models, transaction
+from django.db import transaction
+from django.db.models import Max, Min
 
 from anvilmq import outbox
 from anvilmq.app import Anvil
@@ -101,7 +102,7 @@ class _Table:
     def find_earlier(self, rows: Sequence[outbox.Row]) -> dict[str, tuple[int, int]]:
         ids = [row.id for row in rows]
         others = _rows(self.using).filter(id__lt=max(ids), lane__in={row.lane for row in rows}).exclude(id__in=ids)
-        lanes = others.values_list("lane").annotate(models.Min("id"), models.Max("retry_at_ms"))
+        lanes = others.values_list("lane").annotate(Min("id"), Max("retry_at_ms"))
         return {lane: (first_id, retry_at_ms) for lane, first_id, retry_at_ms in lanes}
 
     def measure(self) -> tuple[int, int, outbox.Row | None]:
