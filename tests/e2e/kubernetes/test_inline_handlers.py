@@ -5,7 +5,7 @@ import json
 import pytest
 import yaml
 
-from tests.e2e.kubernetes import pools, resources
+from tests.e2e.kubernetes import pools, resources, test_plugin
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster.commands import run
 
@@ -20,10 +20,6 @@ def template(job):
     return resources.resource(
         "FlowTemplate", "example", {"steps": [{"name": "a", "signal": {}}, {"name": "b", "job": job}]}
     )
-
-
-def plugin(kubectl, *args):
-    return run("kubectl", "anvilmq", *args, "-n", kubectl.namespace).strip()
 
 
 def test_only_a_user_who_can_create_pools_can_add_or_change_a_handler(shared):
@@ -55,9 +51,6 @@ def test_charts_are_upgraded_and_removed_independently_and_a_viewer_can_only_rea
         (directory / "templates" / "scheduler.yaml").write_text(yaml.safe_dump(scheduler))
         run("helm", "upgrade", "--install", name, directory, f"--namespace={shared.namespace}", "--wait")
 
-    def as_viewer(*args):
-        return plugin(shared, "--as=viewer", *args)
-
     install("long", "echo started; sleep 900")
     install("short", "echo first")
     with pools.connected(shared) as app:
@@ -69,16 +62,16 @@ def test_charts_are_upgraded_and_removed_independently_and_a_viewer_can_only_rea
         upgraded = app.trigger_sync("short")
         upgraded.result_sync(timeout=pools.WAIT)
         shared("create", "rolebinding", "viewer", "--clusterrole=anvilmq-job-viewer", "--user=viewer")
-        assert "second" in as_viewer("job", "logs", upgraded.id)
-        for change in (("schedule", "run", "short"), ("add", "cronjob-short", "short"), ("job", "cancel", running.id)):
-            with pytest.raises(Exception, match="scope"):
-                as_viewer(*change)
+        assert "second" in test_plugin.anvilmq(shared, f"--as viewer job logs {upgraded.id}")
+        for change in ("schedule run short", "add cronjob-short short", f"job cancel {running.id}"):
+            test_plugin.run(shared, f"--as viewer {change} --timeout 60s", code=6)
 
         run("helm", "uninstall", "short", f"--namespace={shared.namespace}")
         shared.apply(template({"pod": pod("echo 7 > /dev/termination-log")}))
         shared.apply(resources.run())
         shared.wait("--for=jsonpath={.status.flowId}", "flowrun/example")
-        plugin(shared, "flow", "approve", shared.get("flowrun/example")["status"]["flowId"], "a")
+        flow_id = shared.get("flowrun/example")["status"]["flowId"]
+        test_plugin.anvilmq(shared, f"flow approve {flow_id} a")
         shared.wait("--for=condition=Succeeded", "flowrun/example")
         wait_until(lambda: running.state_sync() == "active", "the new runner has adopted the long job")
         (after,) = shared.list("pods", "anvilmq.io/scheduler=long")
