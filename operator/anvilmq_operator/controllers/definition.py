@@ -119,11 +119,11 @@ async def _send(ctx: Context, resource: model.Resource, broker: BrokerView) -> d
     """Send the definition and return the new status, or None to leave the status unchanged."""
     now = ctx.clock.wall_ms()
     try:
-        invalid, refusal = await ctx.managed_pools.check(resource)
+        invalid, denial = await ctx.managed_pools.check(resource)
         if invalid is not None:
             return _rejected(ctx, resource, broker, invalid)
-        if refusal:
-            await ctx.events.post(resource, Reason.REQUEST_DENIED, refusal, warning=True)
+        if denial:
+            await ctx.events.post(resource, Reason.REQUEST_DENIED, denial, warning=True)
         if resource.adopts:
             await _release_from_other_namespace(ctx, resource)
         stored = await _upsert(ctx, resource)

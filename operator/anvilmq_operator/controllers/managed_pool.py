@@ -61,8 +61,8 @@ class ManagedPools:
         )
 
     async def check(self, resource: model.Resource) -> tuple[Verdict | None, str]:
-        """Validate a resource's handlers. Return an error, and a refusal that may be temporary. Raises KubeError."""
-        handlers, refusal = _handlers(resource), ""
+        """Validate a resource's handlers. Return an error, and a denial that may be temporary. Raises KubeError."""
+        handlers, denial = _handlers(resource), ""
         if handlers and not self._settings.runs_handlers:
             return Verdict(Reason.HANDLERS_DISABLED, _DISABLED), ""
         for handler in (model.parse(item, Handler) for item in handlers if "pod" in item):
@@ -76,12 +76,12 @@ class ManagedPools:
             except KubeError as error:
                 message = f"{field}: {pods.without_subject(error.message)}"
                 if error.is_denied:
-                    refusal = message
+                    denial = message
                 elif error.is_invalid:
                     return Verdict(Reason.INVALID_TEMPLATE, message), ""
                 else:
                     raise
-        return None, refusal
+        return None, denial
 
     async def publish(self, resource: model.Resource) -> None:
         """Replace a resource's handlers in the pool. Raises KubeError or PoolTaken."""

@@ -175,7 +175,7 @@ class PodAttempt:
         return False
 
     async def _create(self, attempt: render.AttemptId, replacement: int, payload: bytes, stored: types_pb2.Job) -> None:
-        """Create the Job. A refusal is retried until the start timeout, unless the Job itself is invalid."""
+        """Create the Job. A rejected Job is retried until the start timeout, unless it is invalid."""
         self._starting_since = None
         is_first = stored.attempt == 1 and not (replacement or stored.starts_before_retry)
         while True:

@@ -1,4 +1,4 @@
-"""Who can run a pod from a JobScheduler or a FlowTemplate, who can read its log, and how charts share a namespace."""
+"""Permissions for inline handlers and their logs, and charts that share a namespace."""
 
 import json
 
