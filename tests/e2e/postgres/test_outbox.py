@@ -93,6 +93,25 @@ def test_each_committed_row_becomes_one_job_in_group_order(engine, url, broker):
     assert [group for group, numbers in groups.items() if numbers != sorted(numbers)] == []
 
 
+def test_first_poll_finds_a_healthy_row_behind_100_000_bad_ones(engine, caplog):
+    app = Anvil()
+    ship, export = app.ref("orders", "ship", int), app.ref("full", "export", int)
+    with testing.env_sync(app), engine.connect() as connection:
+        app.queue("full").update_sync(max_jobs=1)
+        export.add_sync(0)
+        connection.execute(outbox.insert(export, 1))
+        connection.exec_driver_sql(
+            "insert into anvilmq_outbox (queue, name, lane, job, error, retry_at_ms)"
+            " select case when mod(n, 2) = 0 then queue else 'orders' end, name, n, substr(job, 1, 1000 - 999 * mod(n, 2)), '', 0"
+            " from anvilmq_outbox, generate_series(1, 100000) as n"
+        )
+        connection.execute(outbox.insert(ship, 17))
+        connection.commit()
+        assert outbox.add_relay(app, engine)._relay_new() == 1
+        assert [job.payload for job in ship.jobs_sync()] == [17]
+    assert caplog.text.count("outbox_row_rejected") == 2
+
+
 async def test_async_session_uses_the_outbox_and_add_on_commit(engine, url):
     app = Anvil()
     ship = app.ref("orders", "ship", int)
