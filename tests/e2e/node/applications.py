@@ -42,4 +42,5 @@ def settings(broker_url):
 def check_nest(directory, broker_url, version, *packages, manager="npm"):
     project = migrate(directory, "nest", *NEST[version], *_NEST_TOOLS, *packages, manager=manager)
     run("node_modules/.bin/tsc", cwd=project, timeout=TIMEOUT)
-    assert run("node", "main.js", cwd=project, **settings(broker_url)) == "digest,welcome\n"
+    output = run("node", "main.js", cwd=project, **settings(broker_url))
+    assert output == "digest,welcome\n", output

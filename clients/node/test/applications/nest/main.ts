@@ -25,7 +25,7 @@ class MailProcessor extends WorkerHost {
 class AppModule {}
 
 async function main(): Promise<void> {
-  const app = await NestFactory.createApplicationContext(AppModule, { logger: ["error", "warn"] });
+  const app = await NestFactory.createApplicationContext(AppModule, { logger: ["error"] });
   const queue = app.get<Queue>(getQueueToken(queueName));
   await queue.add("welcome", {});
   await queue.add("digest", {}, { repeat: { every: 200 } });
