@@ -254,6 +254,10 @@ class Sessions:
         workers |= {(queue, caller.worker.worker_id) for caller in self._recent_callers() for queue in caller.queues}
         return Counter(queue for queue, _ in workers)
 
+    def polled_queues(self) -> list[str]:
+        """Return each queue of each recent ClaimJobs caller."""
+        return [queue for caller in self._recent_callers() for queue in caller.queues]
+
     def by_queue(self) -> Iterator[tuple[str, Session]]:
         """Yield a (queue, session) pair for each queue of each pool."""
         for session in self._by_key.values():

@@ -401,6 +401,8 @@ class Telemetry:
         )
         for queue, session in sessions.by_queue():
             workers.add((self._queues(queue), "draining" if session.draining else "working"))
+        for queue in sessions.polled_queues():
+            workers.add((self._queues(queue), "working"))
         for queue, credit in sessions.credit_by_queue():
             slots.add((self._queues(queue), "open"), credit)
         for lease in held:

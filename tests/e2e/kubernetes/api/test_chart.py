@@ -218,7 +218,7 @@ def test_unpublished_operator_image_is_never_pulled(value, policy):
 
 
 def test_chart_works_as_a_conditional_dependency_of_an_umbrella_chart(tmp_path):
-    dependency = {"name": "anvilmq", "version": "*", "alias": "jobs", "condition": "jobs.enabled"}
+    dependency = {"name": "anvilmq", "version": ">=0.0.0-0", "alias": "jobs", "condition": "jobs.enabled"}
     metadata = {"apiVersion": "v2", "name": "platform", "version": "1.0.0", "dependencies": [dependency]}
     (tmp_path / "Chart.yaml").write_text(yaml.safe_dump(metadata))
     shutil.copytree(chart.DIRECTORY, tmp_path / "charts/anvilmq")
