@@ -176,8 +176,9 @@ test("the BullMQ layer rejects what it cannot honour, and names the alternative"
   assert.throws(create({ connection: { url: "redis://cache:6379" } }), /connection.url: must be host:port/);
   assert.throws(create({ settings: { repeatStrategy() {} } }), /repeatStrategy: .*Use a cron pattern/);
   const queue = closeAfter(t, create({ connection: { password: "", db: 0, maxRetriesPerRequest: null } })());
-  await assert.rejects(queue.add("job", {}, { repeat: { every: 1000 } } as object), /repeat: .*upsertJobScheduler/);
-  await assert.rejects(queue.addBulk([{ name: "job", data: {}, opts: { attempts: 5000 } }]), /jobs\[0\].opts.attempts/);
+  await assert.rejects(queue.add("job", {}, { group: { id: "a" } } as object), /group: .*Use groupId/);
+  await assert.rejects(queue.clean(0, -1), /limit: must be/);
+  await assert.rejects(queue.addBulk([{ name: "job", data: {}, opts: { priority: 0.5 } }]), /jobs\[0\].opts.priority/);
 });
 
 test("options that an older broker would ignore are rejected", async (t) => {
