@@ -5,6 +5,7 @@ use_directory_urls: false
 theme:
   name: readthedocs
   highlightjs: false
+extra_css: [css/site.css]
 validation:
   omitted_files: warn
   absolute_links: warn

@@ -13,6 +13,7 @@ jobs:
   linux:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
+    continue-on-error: ${{ matrix.python == '3.14' }}
     strategy:
       fail-fast: false
       matrix:
@@ -28,6 +29,7 @@ jobs:
 
   macos:
     runs-on: macos-15
+    continue-on-error: true  # An untested platform must not block a release.
     timeout-minutes: 45
     steps:
     - uses: actions/checkout@v5

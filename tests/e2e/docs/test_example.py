@@ -75,7 +75,7 @@ def test_example_runs_jobs_and_cleans_up(hello: subprocess.Popen[str], sig: sign
     assert hello.wait(30) == 0, rest
     assert "Traceback" not in first + rest
     assert children
-    assert not [pid for pid in children if Path(f"/proc/{pid}").exists()]
+    assert not _parents().keys() & children
     assert list(tmp_path.iterdir()) == []
 
 
@@ -88,13 +88,13 @@ def test_example_cleans_up_when_stopped_during_startup(hello: subprocess.Popen[s
     output = hello.stdout.read()
     assert hello.wait(30) == 0, output
     assert output == "Stopped the broker and removed its temporary data.\n"
-    assert not [pid for pid in children if Path(f"/proc/{pid}").exists()]
+    assert not _parents().keys() & children
     assert list(tmp_path.iterdir()) == []
 
 
 def test_example_reports_a_killed_broker(hello: subprocess.Popen[str], tmp_path: Path) -> None:
     _read_until(hello, r"order 3: packed")
-    [broker] = [pid for pid in _children(hello.pid) if _parent(pid) == hello.pid]
+    [broker] = [pid for pid, parent in _parents().items() if parent == hello.pid]
     os.kill(broker, signal.SIGKILL)
     assert hello.stdout is not None
     rest = hello.stdout.read()
@@ -104,19 +104,15 @@ def test_example_reports_a_killed_broker(hello: subprocess.Popen[str], tmp_path:
     assert not list(tmp_path.glob("*/data"))
 
 
-def _parent(pid: int) -> int:
-    return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
+def _parents() -> dict[int, int]:
+    """Return the parent of each process. macOS has no /proc."""
+    lines = subprocess.check_output(["ps", "-A", "-o", "pid=", "-o", "ppid="], text=True).splitlines()
+    return {int(pid): int(parent) for pid, parent in map(str.split, lines)}
 
 
 def _children(pid: int) -> list[int]:
     """Return all descendants of a process."""
-    pids = []
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdecimal():
-            try:
-                parent = int((entry / "stat").read_text().rpartition(")")[2].split()[1])
-            except OSError:
-                continue
-            if parent == pid:
-                pids += [int(entry.name), *_children(int(entry.name))]
-    return pids
+    parents, family = _parents(), [pid]
+    for member in family:
+        family += [child for child, parent in parents.items() if parent == member]
+    return family[1:]
