@@ -105,6 +105,12 @@ class _StubApp:
             )
         return flow.GetChildrenValuesResponse(children=[_child(key, child) for key, child in self._children.items()])
 
+    async def send(self, response_type: object, request: Any, timeout_s: float) -> Any:
+        return await self.call(response_type, request, timeout_s=timeout_s)
+
+    async def require(self, needed: Mapping[str, str], timeout_s: float) -> None:
+        """Accept every feature."""
+
 
 class _InlineReply:
     """A `Reply` that runs its coroutine in the calling thread."""

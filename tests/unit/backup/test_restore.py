@@ -155,7 +155,9 @@ DAMAGE = {
     "needs both": lambda path: path.with_suffix(".json").unlink(),
     "not a valid backup manifest": lambda path: path.with_suffix(".json").write_bytes(b'{"name": "\xff"'),
     "job_without_body": lambda path: edit_with_valid_checksum(path, "DELETE FROM job_bodies"),
-    "foreign key": lambda path: edit_with_valid_checksum(path, "INSERT INTO job_progress VALUES (99, '1')"),
+    "foreign key": lambda path: edit_with_valid_checksum(
+        path, "INSERT INTO job_progress (job_id, progress) VALUES (99, '1')"
+    ),
     "schema 999": lambda path: edit_with_valid_checksum(path, "PRAGMA user_version = 999"),
 }
 

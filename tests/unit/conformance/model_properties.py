@@ -20,11 +20,16 @@ def jobs_by_number(export):
     return {job.number: job for job in jobs}
 
 
+def has_expired(job, now_ms):
+    return not job.starts and 0 < job.expires_at_ms <= now_ms
+
+
 def claim_order(export, queue, now_ms):
     """Return the numbers of the queue's claimable jobs, in the order in which they must start."""
     jobs = jobs_by_number(export).values()
     ready = [job for job in jobs if job.queue == queue and job.ready_at_ms is not None and job.ready_at_ms <= now_ms]
     assert all(job.run_at_ms <= now_ms for job in ready if job.state is State.DELAYED)
+    ready = [job for job in ready if not has_expired(job, now_ms)]
     return [job.number for job in sorted(ready, key=lambda job: (job.priority, job.ready_at_ms, job.ready_seq))]
 
 

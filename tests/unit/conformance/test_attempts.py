@@ -342,7 +342,7 @@ def test_log_lines_are_kept_in_order_with_the_attempt_that_wrote_them(store: Sto
 
 
 @rule("1.8")
-def test_last_thousand_log_lines_are_kept_and_paginated(store: StoreDriver) -> None:
+def test_first_and_last_log_lines_are_kept_and_paginated(store: StoreDriver) -> None:
     added = store.add_one()
     running = store.start()
     for start in range(0, 1_150, 50):
@@ -356,4 +356,5 @@ def test_last_thousand_log_lines_are_kept_and_paginated(store: StoreDriver) -> N
         if page.next is None:
             break
         after = page.next
-    assert found == [f"line {n}" for n in range(150, 1_150)]
+    first, last = ([f"line {n}" for n in part] for part in (range(100), range(251, 1_150)))
+    assert found == [*first, "[at least 151 lines were omitted]", *last]

@@ -9,7 +9,7 @@ from anvilmq_broker.domain.messages.templates import GetTemplate, RunTemplate, T
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.rows import template_rows
 from tests.support.bundles import complete
-from tests.support.graphs import add_graph, root, step, template_nodes
+from tests.support.graphs import add_graph, step, template_nodes
 from tests.support.rules import rule
 
 pytestmark = pytest.mark.usefixtures("consistent_store")
@@ -104,14 +104,3 @@ def test_unusable_result_of_a_loop_fails_only_the_steps_that_use_it(store, resul
     store.settle(*(complete(item, result, content_type) for item in store.claim(2)))
     assert (graph.job("loop").state, [job.name for job in store.claim(5)]) == (State.COMPLETED, ["after"])
     assert problem in graph.job("reader").finish_message
-
-
-@pytest.mark.parametrize(
-    "job", [{"group_id": "$(item)"}, {"labels": {"a": "x-$(steps.loop.result)"}}, {"headers": {"a": "$(item.id)"}}]
-)
-async def test_reference_outside_the_data_of_a_step_is_rejected(api, job):
-    error = await api.rejection("AddFlow", root=root(step("loop", for_each=[1], job=job)))
-    assert error.field.startswith(f"root.graph.steps[0].job.{next(iter(job))}")
-    await api.call(
-        "AddFlow", root=root(step("loop", for_each=[1], job={"group_id": "$(price", "labels": {"a": "$(b)"}}))
-    )

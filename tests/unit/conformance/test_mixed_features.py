@@ -22,6 +22,7 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.running.suspects import RECHECK_MS
 from tests.support import bundles
 from tests.support.bulk_actions import bulk_batches
+from tests.unit.conformance import model_properties
 
 QUEUES = ["a", "b"]
 GROUPS = ["g", "h"]
@@ -184,7 +185,9 @@ class History:
             self.store.clock.advance(3_600_000)
             # A job with unfinished children cannot complete, so its second settlement applies instead.
             items = [end(one) for one in self.active.values() for end in (bundles.complete, bundles.await_children)]
-            self.transact([Settle(items), Reap(parked=list(self.parked)), *resume], QUEUES)
+            jobs = model_properties.jobs_by_number(self.store.store.export()).values()
+            expired = [job.ref for job in jobs if model_properties.has_expired(job, self.store.now_ms)]
+            self.transact([Settle(items), Reap(expired=expired, parked=list(self.parked)), *resume], QUEUES)
             if not items and not self.active:
                 return
 

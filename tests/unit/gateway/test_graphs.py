@@ -106,3 +106,13 @@ async def test_parameters_are_substituted_but_never_scanned_for_references(harne
 
     run.dry_run = True
     assert json.loads((await harness.call(RUN, run)).rendered.graph.steps[0].job.data)["item"] == "$(item)"
+
+
+@pytest.mark.parametrize(
+    "job", [{"group_id": "$(item)"}, {"labels": {"a": "x-$(steps.loop.result)"}}, {"headers": {"a": "$(item.id)"}}]
+)
+async def test_reference_outside_the_data_of_a_step_is_rejected(harness, job):
+    error = await harness.rejection(ADD, flows.AddFlowRequest(root=root(step("loop", for_each=[1], job=job))))
+    assert error.field.startswith(f"root.graph.steps[0].job.{next(iter(job))}")
+    text = {"group_id": "$(price", "labels": {"a": "$(b)"}}
+    await harness.call(ADD, flows.AddFlowRequest(root=root(step("loop", for_each=[1], job=text))))

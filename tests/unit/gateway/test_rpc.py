@@ -73,6 +73,8 @@ async def test_server_info_lists_supported_features(harness) -> None:
         "child_removal",
         "acknowledged_reports",
         "durable_outcomes",
+        "blocked_jobs",
+        "scheduler_deadlines",
     ]
 
 

@@ -465,7 +465,7 @@ async def test_list_definitions_filters_and_paginates(harness) -> None:
     first, second = (item for page in await harness.pages("ListDefinitions", **filters) for item in page.definitions)
 
     assert first == system_service_pb2.Definition(
-        health=types_pb2.RunHealth(unserved_queue="q"),
+        health=types_pb2.RunHealth(unserved_queue="q", overdue_at_ms=START_MS + 3_601_000),
         type="DEFINITION_TYPE_SCHEDULER",
         name="nightly",
         owner=OWNER_MESSAGE,

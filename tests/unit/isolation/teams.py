@@ -69,6 +69,8 @@ class Team:
         self.job_ids = [job.job_id for job in await self.jobs()]
 
     async def _add_started_jobs(self):
+        config = {"dead_letter_job": "shared"}
+        await self.call("UpdateQueue", queue=self.name, config=config)
         await self.call("AddJobBulk", jobs=[self.job()] * 4)
         for worker_id in ("shared", self.secret):
             claim = {"worker": {"worker_id": worker_id}, "claim_id": "shared", "max_jobs": 2}

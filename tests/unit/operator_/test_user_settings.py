@@ -72,16 +72,17 @@ async def test_invalid_token_file_is_reported_and_left_alone(harness, mistake):
 
 async def test_edits_to_the_token_file_survive_resyncs_and_rotation(harness):
     await harness.broker_ready()
-    admin, binding = yaml.safe_load(read_file(harness))
+    admin, binding, viewer = yaml.safe_load(read_file(harness))
     narrowed = binding["scopes"] = [{"scope": "produce", "queues": ["mail"]}]
     namesake = {"name": "binding", "token": "second", "scopes": []}
-    text = f"# Owned by the shop team.\n{yaml.safe_dump([admin, binding, namesake])}"
+    text = f"# Owned by the shop team.\n{yaml.safe_dump([admin, binding, namesake, viewer])}"
     write_file(harness, text)
     await harness.broker_status()
     assert read_file(harness) == text
 
     await rotate(harness)
-    _, current, _, previous, added = yaml.safe_load(read_file(harness))
+    entries = yaml.safe_load(read_file(harness))
+    current, previous, added = (entry for entry in entries if entry["name"].startswith("binding"))
     assert current["token"] != previous["token"] == binding["token"]
     assert (current["scopes"], previous["scopes"], added) == (narrowed, narrowed, namesake)
 

@@ -1,5 +1,7 @@
 """The time at which the test environment's clock starts."""
 
+import subprocess
+import sys
 from datetime import UTC, datetime, timedelta
 
 import freezegun
@@ -33,9 +35,8 @@ def test_job_scheduled_from_the_real_clock_waits_for_its_time():
         assert handle.state_sync() == "completed"
 
 
-@pytest.mark.parametrize("freeze", [freezegun.freeze_time, lambda at: time_machine.travel(at, tick=False)])
-def test_clock_starts_at_a_frozen_time(freeze):
-    with freeze(FROZEN), testing.env_sync(app) as env:
+def check_frozen_start(frozen):
+    with frozen, testing.env_sync(app) as env:
         assert env.now == FROZEN
         handle = remind.add_sync(None, run_at=datetime.now(UTC) + timedelta(minutes=1))
         env.advance("59s")
@@ -44,11 +45,24 @@ def test_clock_starts_at_a_frozen_time(freeze):
         assert handle.state_sync() == "completed"
 
 
-async def test_async_environment_starts_at_a_frozen_time():
+async def check_frozen_async_start():
     with freezegun.freeze_time(FROZEN, real_asyncio=True):
         async with testing.env(app) as env:
             assert env.now == FROZEN
             await (await remind.add(None)).result()
+
+
+def test_clock_starts_at_a_time_that_time_machine_froze():
+    check_frozen_start(time_machine.travel(FROZEN, tick=False))
+
+
+@pytest.mark.parametrize(
+    "check", ["check_frozen_start(freezegun.freeze_time(FROZEN))", "asyncio.run(check_frozen_async_start())"]
+)
+def test_clock_starts_at_a_time_that_freezegun_froze(check):
+    # freezegun reads every attribute of every loaded module, which breaks the Kubernetes client's lazy imports.
+    program = f"import asyncio, runpy; globals().update(runpy.run_path({__file__!r})); {check}"
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=100)
 
 
 async def test_start_sets_the_time_of_the_broker():

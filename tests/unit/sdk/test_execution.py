@@ -56,6 +56,8 @@ class ExecutorHarness:
             is_async=asyncio.iscoroutinefunction(fn),
             no_retry_on=(Quota,),
             retry_on=None,
+            on_final_failure=None,
+            ignore_result=False,
             name="f",
         )
         message = delivery(**fields)

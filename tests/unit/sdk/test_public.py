@@ -20,7 +20,7 @@ EXPORTS: Final = """
     Overloaded OwnedByCrd ParameterInvalid PayloadInvalid PayloadTooLarge Pool QueueFull Release Retry ScheduleInvalid
     SchedulePreview Scheduler Spec TemplateNotFound Unavailable WaitTimeout Worker current_job exponential fixed
     Event EventStream debounce keep_last_if_active simple throttle Group GroupInfo Queue QueueInfo RateLimit JobInfo
-    Graph chain parallel JobLogHandler
+    Graph chain parallel JobLogHandler CancelRequested StepFailed StepOptions
 """.split()
 
 

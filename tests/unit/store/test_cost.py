@@ -14,7 +14,7 @@ import pytest
 from anvilmq_broker.domain.commands import Query
 from anvilmq_broker.domain.messages import groups
 from anvilmq_broker.domain.messages.adding import AddJobs
-from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, PromoteJob, UpdateJob
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, PromoteJob, RedriveJob, UpdateJob
 from anvilmq_broker.domain.messages.attempts import Claim, LogLine, Report, Retention, Settle
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.deduplication import Deduplication
@@ -272,6 +272,22 @@ def admin_workload(store: StoreDriver) -> Iterator[str]:
     store.send(UpdateJob(job, b"x", "text/plain", priority=3, delay_ms=HOUR))
     store.send(PromoteJob(job))
     yield "update, promote"
+    store.send(UpdateQueue("doomed", QueueSettings(dead_letter_queue="dead"), ["dead_letter_queue"]))
+    store.add(new_job("doomed"))
+    doomed = store.start("doomed")
+    store.send(Report(bundles.lease(doomed), blocked=("QuotaExceeded", "no room")))
+    assert len(store.store.blocked_jobs()) == 1
+    store.send(Report(bundles.lease(doomed), blocked=("", "")))
+    yield "report a blocked job"
+    store.settle(fail(doomed, non_retryable=True))
+    letter = store.start("dead")
+    store.settle(release(letter))
+    assert store.send(RedriveJob(bundles.ref(letter))).queue == "doomed"
+    yield "add and redrive a dead letter"
+    store.add(new_job("expiring", expires_after_ms=1))
+    store.clock.advance(1)
+    assert store.claim(1, "expiring") == []
+    yield "skip an expired job"
     store.add(*(new_job("priorities", priority=n) for n in range(6)))
     store.settle(*map(complete, store.claim(5, "priorities")))
     yield "claim across priorities"
