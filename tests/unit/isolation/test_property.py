@@ -122,8 +122,10 @@ async def run_sequence(start, seed, untested, token="team-a"):
 
 async def test_no_sequence_of_calls_reads_or_changes_another_queue(start):
     untested = set(REACHABLE)
-    for seed in range(SEEDS):
-        await run_sequence(start, seed, untested)
+    for seed in range(SEEDS + 10):
+        # An early call can remove what a later RPC needs, so continue until every RPC has succeeded.
+        if seed < SEEDS or untested:
+            await run_sequence(start, seed, untested)
     # An RPC that never succeeded was hardly tested. If this fails, teach `Requests` which fields the RPC needs.
     assert untested == set()
 

@@ -1,8 +1,10 @@
 """The time at which the test environment's clock starts."""
 
+import os
 import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import freezegun
 import pytest
@@ -61,8 +63,9 @@ def test_clock_starts_at_a_time_that_time_machine_froze():
 )
 def test_clock_starts_at_a_time_that_freezegun_froze(check):
     # freezegun reads every attribute of every loaded module, which breaks the Kubernetes client's lazy imports.
-    program = f"import asyncio, runpy; globals().update(runpy.run_path({__file__!r})); {check}"
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=100)
+    program = f"import asyncio; from {Path(__file__).stem} import *; {check}"
+    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parent)}
+    subprocess.run([sys.executable, "-c", program], env=environment, check=True, timeout=100)
 
 
 async def test_start_sets_the_time_of_the_broker():

@@ -58,6 +58,7 @@ class ExecutorHarness:
             retry_on=None,
             on_final_failure=None,
             ignore_result=False,
+            options={},
             name="f",
         )
         message = delivery(**fields)
