@@ -17,9 +17,12 @@ export VIRTUAL_ENV=$PWD/build/lowest
 # `make test` runs every page of the manual. These are the pages that use further dependencies.
 pages="first-job or back-up or django or outbox or secure or test-your or tracing or web-servers"
 
+# The ignored tests run the code of earlier releases, which needs a newer protobuf.
 "$VIRTUAL_ENV/bin/pytest" -q --numprocesses=2 --dist=worksteal -W ignore::DeprecationWarning \
     -k "not (test_each_tutorial or test_each_guide or test_help_loads) or $pages" "$@" \
     tests/compatibility \
+    --ignore=tests/compatibility/test_older_brokers.py \
+    --ignore=tests/compatibility/test_suspended_handlers.py \
     tests/e2e/docs/test_documents.py \
     tests/e2e/processes/test_direct_adds.py \
     tests/e2e/processes/test_error_reporting.py::test_sentry_puts_a_job_in_the_trace_of_its_request_and_ignores_relay_polls \
