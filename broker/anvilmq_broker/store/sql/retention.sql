@@ -60,8 +60,9 @@ RETURNING id, queue_id;
 
 -- name: outcomes_in_use
 -- Select the finished children that do not block their parents, and whose results or errors those may still read.
+-- The traits keep PostgreSQL from answering with a skip scan of jobs_by_state alone.
 -- each: id int
-SELECT c.id FROM rows CROSS JOIN jobs AS c ON c.id = :id
+SELECT c.id, c.traits, p.traits FROM rows CROSS JOIN jobs AS c ON c.id = :id
 CROSS JOIN edges AS e ON e.child_id = c.id CROSS JOIN jobs AS p ON p.id = e.parent_id
 WHERE e.held = 0 AND (p.state + 0 < COMPLETED OR (p.state + 0 > COMPLETED AND c.state + 0 = COMPLETED));
 

@@ -38,7 +38,7 @@ def keep_for_parents(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
     Retention deletes them once their parents no longer need them (rule 1.12).
     """
     children = {job.number: job for job in jobs if job.terminal and job.level > 1}
-    kept = {number for (number,) in tx.db.run_each("outcomes_in_use", list(children))} if children else set()
+    kept = {number for number, *_ in tx.db.run_each("outcomes_in_use", list(children))} if children else set()
     for number, queue_id in tx.db.run_each("expire_jobs", sorted(kept)) if kept else []:
         if lifecycle.prune_at_ms(children[number]) is None:
             tx.count(queue_id, schema.own_counter(children[number].state), 1)
