@@ -27,7 +27,7 @@ ExceptionTypes = type[BaseException] | Sequence[type[BaseException]]
 FailureCallback = Callable[[Job, Any, BaseException], object]
 
 ANY_NAME: Final = "*"
-"""A registry that finds this name for a queue can run jobs there that it has not been told about."""
+"""A wildcard job name. A handler registered under it runs the queue's jobs that have no handler of their own."""
 
 
 def check_isolation(isolation: str) -> None:

@@ -1,4 +1,4 @@
-"""What a runner records about an attempt in the broker: its progress, its warnings and what blocks it."""
+"""Records an attempt's progress, warnings and blocking reason in the broker."""
 
 from __future__ import annotations
 
