@@ -27,7 +27,7 @@ ExceptionTypes = type[BaseException] | Sequence[type[BaseException]]
 FailureCallback = Callable[[Job, Any, BaseException], object]
 
 ANY_NAME: Final = "*"
-"""A wildcard job name. A handler registered under it runs the queue's jobs that have no handler of their own."""
+"""A wildcard job name, which a registry resolves if it can run unregistered jobs on the queue."""
 
 
 def check_isolation(isolation: str) -> None:

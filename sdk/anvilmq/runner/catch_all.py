@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Final
+from typing import Any
 
 from anvilmq.app import Anvil
 from anvilmq.context import Job
-from anvilmq.jobs import JobDef, Registry
+from anvilmq.jobs import ANY_NAME, JobDef, Registry
 
 Handler = Callable[[Job, bytes], Coroutine[Any, Any, object]]
-
-_ANY_NAME: Final = "*"
 
 
 class _AnyNameRegistry(Registry):
     def find(self, queue: str, name: str) -> JobDef[Any, Any] | None:
-        return super().find(queue, _ANY_NAME)
+        return super().find(queue, ANY_NAME)
 
 
 def create_app(handler: Handler, queues: Sequence[str], names: Sequence[str] = ()) -> Anvil:
@@ -28,6 +26,6 @@ def create_app(handler: Handler, queues: Sequence[str], names: Sequence[str] = (
     app = Anvil()
     if not names:
         app.registry = _AnyNameRegistry()
-    for name in dict.fromkeys(names or [_ANY_NAME]):
+    for name in dict.fromkeys(names or [ANY_NAME]):
         app.job(queue=queues[0], name=name, extra_queues=queues[1:])(handler)
     return app
