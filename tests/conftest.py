@@ -3,7 +3,15 @@
 import signal
 import sys
 
+import hypothesis
 import pytest
+from hypothesis.internal.conjecture import providers
+
+hypothesis.settings.register_profile("repeatable", derandomize=True, deadline=None)
+hypothesis.settings.load_profile("repeatable")
+# Hypothesis also draws literals from every imported module of the project, which would make the examples of a seeded
+# test depend on the other tests in its process.
+providers.is_local_module_file = lambda _path: False
 
 
 def pytest_configure() -> None:

@@ -18,7 +18,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from tests.unit.conformance.grouping import HALT, update_queue
 from tests.unit.conformance.model_flows import FlowMachine
-from tests.unit.conformance.model_properties import jobs_by_number
+from tests.unit.conformance.model_properties import has_expired, jobs_by_number
 
 QUEUE = "a"
 GROUPS = st.sampled_from("ggh")
@@ -135,6 +135,8 @@ class GroupMachine(FlowMachine):
         return (
             group not in self._stopped
             and active < (self._concurrency.get(group) or settings.group_concurrency)
+            # An expired job blocks its group until the engine's timer cancels it.
+            and not has_expired(head, now_ms)
             and (head.state is State.WAITING or head.run_at_ms <= now_ms)
             and (not settings.ordering_delay_ms or head.order_key + settings.ordering_delay_ms <= now_ms)
         )

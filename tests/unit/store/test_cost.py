@@ -5,7 +5,7 @@ Cost is measured in SQLite virtual machine steps, which count the rows visited b
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -63,8 +63,6 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import recovery
 from anvilmq_broker.store.db import migrations, statements
 from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
-from anvilmq_broker.store.db.sqlite import dialect
-from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.running import handler_limits
@@ -76,6 +74,7 @@ from tests.support.clock import START_MS, FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver, file_store
 from tests.support.trees import add_flow, flat, merge, node
+from tests.unit.store.step_recorder import StepRecorder
 from tests.unit.store.test_statements import hot
 
 Steps = dict[str, list[tuple[str, int]]]
@@ -105,27 +104,6 @@ FILL: Final = (
     "UPDATE queues SET max_completed = (SELECT count(*) + 10 FROM jobs WHERE state = 5)",
     "UPDATE engine SET now_ms = :t, next_number = :jobs + 1, next_event = :jobs + 1",
 )
-
-
-class StepRecorder:
-    """Wraps a connection and records the step count of each named or generated statement."""
-
-    def __init__(self, inner: Connection) -> None:
-        self._connection = inner
-        self._names = {text: name for name, result in dialect.load().items() for text in (result.text, result.single)}
-        self.recorded: list[tuple[str, int]] = []
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._connection, name)
-
-    def execute(self, sql: str, args: Sequence[Any] = ()) -> list[Any]:
-        """Run the statement and read its step count, which is only available while the cursor exists."""
-        cursor = self._connection._inner.execute(sql, tuple(args))
-        rows = cursor.fetchall() or []
-        if sql in self._names or sql.startswith("INSERT INTO job"):
-            ((steps,),) = self._connection.execute("SELECT nstep FROM sqlite_stmt WHERE sql = ?", (sql,))
-            self.recorded.append((self._names.get(sql, sql), steps))
-        return rows
 
 
 def create_database(data_dir: Path, jobs: int) -> None:

@@ -15,7 +15,7 @@ from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 from tests.unit.conformance.grouping import HALT, configure
-from tests.unit.store.test_cost import StepRecorder
+from tests.unit.store.step_recorder import StepRecorder
 
 # The groups are paused, halted, busy or waiting for a delayed head. Each has a first job and one behind it.
 BLOCKED_GROUPS = (

@@ -8,7 +8,7 @@ from tests.support.bundles import new_job, slots
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver, file_store
-from tests.unit.store.test_cost import StepRecorder
+from tests.unit.store.step_recorder import StepRecorder
 
 
 def recorded(store: StoreDriver) -> StepRecorder:

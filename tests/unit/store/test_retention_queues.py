@@ -14,7 +14,7 @@ from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver, file_store
-from tests.unit.store.test_cost import StepRecorder
+from tests.unit.store.step_recorder import StepRecorder
 
 DAY = 24 * 3_600_000
 
