@@ -21,6 +21,7 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "durable_handlers",
     "backfill",
     "graphs",
+    "graph_composition",
     "custom_ids",
     "retention_counts",
     "worker_settings",

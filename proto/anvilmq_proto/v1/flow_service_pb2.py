@@ -16,15 +16,15 @@ _sym_db = _symbol_database.Default()
 from anvilmq_proto.v1 import types_pb2 as anvilmq__proto_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#anvilmq_proto/v1/flow_service.proto\x12\nanvilmq.v1\x1a\x1c\x61nvilmq_proto/v1/types.proto\"4\n\x0e\x41\x64\x64\x46lowRequest\x12\"\n\x04root\x18\x01 \x01(\x0b\x32\x14.anvilmq.v1.FlowNode\"Q\n\tAddedNode\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0e\n\x06job_id\x18\x02 \x01(\t\x12\'\n\x08\x63hildren\x18\x03 \x03(\x0b\x32\x15.anvilmq.v1.AddedNode\"G\n\x0f\x41\x64\x64\x46lowResponse\x12\x0f\n\x07\x66low_id\x18\x01 \x01(\t\x12#\n\x04root\x18\x02 \x01(\x0b\x32\x15.anvilmq.v1.AddedNode\"9\n\x12\x41\x64\x64\x46lowBulkRequest\x12#\n\x05roots\x18\x01 \x03(\x0b\x32\x14.anvilmq.v1.FlowNode\"A\n\tAddedFlow\x12\x0f\n\x07\x66low_id\x18\x01 \x01(\t\x12#\n\x04root\x18\x02 \x01(\x0b\x32\x15.anvilmq.v1.AddedNode\";\n\x13\x41\x64\x64\x46lowBulkResponse\x12$\n\x05\x66lows\x18\x01 \x03(\x0b\x32\x15.anvilmq.v1.AddedFlow\"\x88\x02\n\x13\x41\x64\x64\x46lowMergeRequest\x12\x38\n\x03key\x18\x01 \x01(\x0b\x32).anvilmq.v1.AddFlowMergeRequest.KeyTargetH\x00\x12\"\n\x05lease\x18\x02 \x01(\x0b\x32\x11.anvilmq.v1.LeaseH\x00\x12\x10\n\x06job_id\x18\n \x01(\tH\x00\x12&\n\x08\x63hildren\x18\x03 \x03(\x0b\x32\x14.anvilmq.v1.FlowNode\x12\x0c\n\x04\x63\x61ll\x18\x04 \x01(\x08\x1a\x41\n\tKeyTarget\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x03 \x01(\tB\x08\n\x06target\"\xa5\x01\n\x14\x41\x64\x64\x46lowMergeResponse\x12\x0f\n\x07\x66low_id\x18\x01 \x01(\t\x12\x15\n\rtarget_job_id\x18\x02 \x01(\t\x12*\n\x0ctarget_state\x18\x03 \x01(\x0e\x32\x14.anvilmq.v1.JobState\x12\'\n\x08\x63hildren\x18\x04 \x03(\x0b\x32\x15.anvilmq.v1.AddedNode\x12\x10\n\x08\x65xisting\x18\x05 \x01(\x08\"X\n\x0eGetFlowRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12\x11\n\tfrom_root\x18\x02 \x01(\x08\x12\r\n\x05\x64\x65pth\x18\x03 \x01(\x05\x12\x14\n\x0cmax_children\x18\x04 \x01(\x05\"\x87\x01\n\x08\x46lowTree\x12\x1c\n\x03job\x18\x01 \x01(\x0b\x32\x0f.anvilmq.v1.Job\x12&\n\x08\x63hildren\x18\x02 \x03(\x0b\x32\x14.anvilmq.v1.FlowTree\x12\x11\n\ttruncated\x18\x03 \x01(\x08\x12\"\n\x04step\x18\x04 \x01(\x0b\x32\x14.anvilmq.v1.StepInfo\"\xbc\x01\n\x08StepInfo\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.anvilmq.v1.StepKind\x12\x12\n\ndepends_on\x18\x02 \x03(\t\x12!\n\x06run_if\x18\x03 \x01(\x0e\x32\x11.anvilmq.v1.RunIf\x12\x10\n\x08optional\x18\x04 \x01(\x08\x12\x13\n\x0b\x63onditional\x18\x05 \x01(\x08\x12\x13\n\x0bparallelism\x18\x06 \x01(\x05\x12\x19\n\x11signal_timeout_ms\x18\x07 \x01(\x03\"\\\n\x0fGetFlowResponse\x12\"\n\x04root\x18\x01 \x01(\x0b\x32\x14.anvilmq.v1.FlowTree\x12%\n\x06\x63ounts\x18\x02 \x01(\x0b\x32\x15.anvilmq.v1.JobCounts\"(\n\x14\x42\x61tchGetFlowsRequest\x12\x10\n\x08\x66low_ids\x18\x01 \x03(\t\"\x8b\x02\n\x0b\x46lowSummary\x12\x0f\n\x07\x66low_id\x18\x01 \x01(\t\x12#\n\x05state\x18\x02 \x01(\x0e\x32\x14.anvilmq.v1.JobState\x12/\n\rfinish_reason\x18\x03 \x01(\x0e\x32\x18.anvilmq.v1.FinishReason\x12\x16\n\x0e\x66inish_message\x18\x04 \x01(\t\x12\x15\n\rcreated_at_ms\x18\x05 \x01(\x03\x12\x15\n\rstarted_at_ms\x18\x06 \x01(\x03\x12\x16\n\x0e\x66inished_at_ms\x18\x07 \x01(\x03\x12%\n\x06\x63ounts\x18\x08 \x01(\x0b\x32\x15.anvilmq.v1.JobCounts\x12\x10\n\x08is_graph\x18\t \x01(\x08\"?\n\x15\x42\x61tchGetFlowsResponse\x12&\n\x05\x66lows\x18\x01 \x03(\x0b\x32\x17.anvilmq.v1.FlowSummary\"f\n\x18GetChildrenValuesRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\x13\n\x0bomit_values\x18\x14 \x01(\x08\"\xff\x01\n\nChildValue\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0e\n\x06job_id\x18\x02 \x01(\t\x12\r\n\x05queue\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12#\n\x05state\x18\x05 \x01(\x0e\x32\x14.anvilmq.v1.JobState\x12\r\n\x05value\x18\x06 \x01(\x0c\x12\x1a\n\x12value_content_type\x18\x07 \x01(\t\x12/\n\rfinish_reason\x18\x08 \x01(\x0e\x32\x18.anvilmq.v1.FinishReason\x12#\n\x05\x65rror\x18\t \x01(\x0b\x32\x14.anvilmq.v1.JobError\x12\x11\n\tcustom_id\x18\n \x01(\t\"^\n\x19GetChildrenValuesResponse\x12(\n\x08\x63hildren\x18\x01 \x03(\x0b\x32\x16.anvilmq.v1.ChildValue\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\x85\x01\n\x10ListFlowsRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x10\n\x08template\x18\x02 \x01(\t\x12)\n\x0broot_states\x18\x03 \x03(\x0e\x32\x14.anvilmq.v1.JobState\x12\x11\n\tpage_size\x18\x04 \x01(\x05\x12\x12\n\npage_token\x18\x05 \x01(\t\"L\n\x11ListFlowsResponse\x12\x1e\n\x05roots\x18\x01 \x03(\x0b\x32\x0f.anvilmq.v1.Job\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\";\n\x10RetryFlowRequest\x12\x0f\n\x07\x66low_id\x18\x01 \x01(\t\x12\x16\n\x0ereset_attempts\x18\x02 \x01(\x08\"*\n\x11RetryFlowResponse\x12\x15\n\rretried_count\x18\x01 \x01(\x05\"C\n\x11\x43\x61ncelFlowRequest\x12\x0f\n\x07\x66low_id\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\r\n\x05\x66orce\x18\x03 \x01(\x08\"F\n\x12\x43\x61ncelFlowResponse\x12\x17\n\x0f\x63\x61ncelled_count\x18\x01 \x01(\x05\x12\x17\n\x0fsignalled_count\x18\x02 \x01(\x05*z\n\x08StepKind\x12\x19\n\x15STEP_KIND_UNSPECIFIED\x10\x00\x12\x11\n\rSTEP_KIND_JOB\x10\x01\x12\x16\n\x12STEP_KIND_FOR_EACH\x10\x02\x12\x14\n\x10STEP_KIND_SIGNAL\x10\x03\x12\x12\n\x0eSTEP_KIND_ROOT\x10\x04\x32\xd1\x05\n\x0b\x46lowService\x12\x42\n\x07\x41\x64\x64\x46low\x12\x1a.anvilmq.v1.AddFlowRequest\x1a\x1b.anvilmq.v1.AddFlowResponse\x12N\n\x0b\x41\x64\x64\x46lowBulk\x12\x1e.anvilmq.v1.AddFlowBulkRequest\x1a\x1f.anvilmq.v1.AddFlowBulkResponse\x12Q\n\x0c\x41\x64\x64\x46lowMerge\x12\x1f.anvilmq.v1.AddFlowMergeRequest\x1a .anvilmq.v1.AddFlowMergeResponse\x12\x42\n\x07GetFlow\x12\x1a.anvilmq.v1.GetFlowRequest\x1a\x1b.anvilmq.v1.GetFlowResponse\x12T\n\rBatchGetFlows\x12 .anvilmq.v1.BatchGetFlowsRequest\x1a!.anvilmq.v1.BatchGetFlowsResponse\x12`\n\x11GetChildrenValues\x12$.anvilmq.v1.GetChildrenValuesRequest\x1a%.anvilmq.v1.GetChildrenValuesResponse\x12H\n\tListFlows\x12\x1c.anvilmq.v1.ListFlowsRequest\x1a\x1d.anvilmq.v1.ListFlowsResponse\x12H\n\tRetryFlow\x12\x1c.anvilmq.v1.RetryFlowRequest\x1a\x1d.anvilmq.v1.RetryFlowResponse\x12K\n\nCancelFlow\x12\x1d.anvilmq.v1.CancelFlowRequest\x1a\x1e.anvilmq.v1.CancelFlowResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#anvilmq_proto/v1/flow_service.proto\x12\nanvilmq.v1\x1a\x1c\x61nvilmq_proto/v1/types.proto\"4\n\x0e\x41\x64\x64\x46lowRequest\x12\"\n\x04root\x18\x01 \x01(\x0b\x32\x14.anvilmq.v1.FlowNode\"Q\n\tAddedNode\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0e\n\x06job_id\x18\x02 \x01(\t\x12\'\n\x08\x63hildren\x18\x03 \x03(\x0b\x32\x15.anvilmq.v1.AddedNode\"G\n\x0f\x41\x64\x64\x46lowResponse\x12\x0f\n\x07\x66low_id\x18\x01 \x01(\t\x12#\n\x04root\x18\x02 \x01(\x0b\x32\x15.anvilmq.v1.AddedNode\"9\n\x12\x41\x64\x64\x46lowBulkRequest\x12#\n\x05roots\x18\x01 \x03(\x0b\x32\x14.anvilmq.v1.FlowNode\"A\n\tAddedFlow\x12\x0f\n\x07\x66low_id\x18\x01 \x01(\t\x12#\n\x04root\x18\x02 \x01(\x0b\x32\x15.anvilmq.v1.AddedNode\";\n\x13\x41\x64\x64\x46lowBulkResponse\x12$\n\x05\x66lows\x18\x01 \x03(\x0b\x32\x15.anvilmq.v1.AddedFlow\"\x88\x02\n\x13\x41\x64\x64\x46lowMergeRequest\x12\x38\n\x03key\x18\x01 \x01(\x0b\x32).anvilmq.v1.AddFlowMergeRequest.KeyTargetH\x00\x12\"\n\x05lease\x18\x02 \x01(\x0b\x32\x11.anvilmq.v1.LeaseH\x00\x12\x10\n\x06job_id\x18\n \x01(\tH\x00\x12&\n\x08\x63hildren\x18\x03 \x03(\x0b\x32\x14.anvilmq.v1.FlowNode\x12\x0c\n\x04\x63\x61ll\x18\x04 \x01(\x08\x1a\x41\n\tKeyTarget\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x03 \x01(\tB\x08\n\x06target\"\xa5\x01\n\x14\x41\x64\x64\x46lowMergeResponse\x12\x0f\n\x07\x66low_id\x18\x01 \x01(\t\x12\x15\n\rtarget_job_id\x18\x02 \x01(\t\x12*\n\x0ctarget_state\x18\x03 \x01(\x0e\x32\x14.anvilmq.v1.JobState\x12\'\n\x08\x63hildren\x18\x04 \x03(\x0b\x32\x15.anvilmq.v1.AddedNode\x12\x10\n\x08\x65xisting\x18\x05 \x01(\x08\"X\n\x0eGetFlowRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12\x11\n\tfrom_root\x18\x02 \x01(\x08\x12\r\n\x05\x64\x65pth\x18\x03 \x01(\x05\x12\x14\n\x0cmax_children\x18\x04 \x01(\x05\"\x9a\x01\n\x08\x46lowTree\x12\x1c\n\x03job\x18\x01 \x01(\x0b\x32\x0f.anvilmq.v1.Job\x12&\n\x08\x63hildren\x18\x02 \x03(\x0b\x32\x14.anvilmq.v1.FlowTree\x12\x11\n\ttruncated\x18\x03 \x01(\x08\x12\"\n\x04step\x18\x04 \x01(\x0b\x32\x14.anvilmq.v1.StepInfo\x12\x11\n\titem_json\x18\x14 \x01(\t\"\xbb\x02\n\x08StepInfo\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.anvilmq.v1.StepKind\x12\x12\n\ndepends_on\x18\x02 \x03(\t\x12!\n\x06run_if\x18\x03 \x01(\x0e\x32\x11.anvilmq.v1.RunIf\x12\x10\n\x08optional\x18\x04 \x01(\x08\x12\x13\n\x0b\x63onditional\x18\x05 \x01(\x08\x12\x13\n\x0bparallelism\x18\x06 \x01(\x05\x12\x19\n\x11signal_timeout_ms\x18\x07 \x01(\x03\x12\x0f\n\x07\x63leanup\x18\x14 \x01(\x08\x12\x10\n\x08template\x18\x15 \x01(\t\x12\x19\n\x0cmax_failures\x18\x16 \x01(\x05H\x00\x88\x01\x01\x12\x12\n\ntimeout_ms\x18\x17 \x01(\x03\x12\x1a\n\x12\x66inally_timeout_ms\x18\x18 \x01(\x03\x42\x0f\n\r_max_failures\"\\\n\x0fGetFlowResponse\x12\"\n\x04root\x18\x01 \x01(\x0b\x32\x14.anvilmq.v1.FlowTree\x12%\n\x06\x63ounts\x18\x02 \x01(\x0b\x32\x15.anvilmq.v1.JobCounts\"(\n\x14\x42\x61tchGetFlowsRequest\x12\x10\n\x08\x66low_ids\x18\x01 \x03(\t\"\x8b\x02\n\x0b\x46lowSummary\x12\x0f\n\x07\x66low_id\x18\x01 \x01(\t\x12#\n\x05state\x18\x02 \x01(\x0e\x32\x14.anvilmq.v1.JobState\x12/\n\rfinish_reason\x18\x03 \x01(\x0e\x32\x18.anvilmq.v1.FinishReason\x12\x16\n\x0e\x66inish_message\x18\x04 \x01(\t\x12\x15\n\rcreated_at_ms\x18\x05 \x01(\x03\x12\x15\n\rstarted_at_ms\x18\x06 \x01(\x03\x12\x16\n\x0e\x66inished_at_ms\x18\x07 \x01(\x03\x12%\n\x06\x63ounts\x18\x08 \x01(\x0b\x32\x15.anvilmq.v1.JobCounts\x12\x10\n\x08is_graph\x18\t \x01(\x08\"?\n\x15\x42\x61tchGetFlowsResponse\x12&\n\x05\x66lows\x18\x01 \x03(\x0b\x32\x17.anvilmq.v1.FlowSummary\"f\n\x18GetChildrenValuesRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\x13\n\x0bomit_values\x18\x14 \x01(\x08\"\xff\x01\n\nChildValue\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0e\n\x06job_id\x18\x02 \x01(\t\x12\r\n\x05queue\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12#\n\x05state\x18\x05 \x01(\x0e\x32\x14.anvilmq.v1.JobState\x12\r\n\x05value\x18\x06 \x01(\x0c\x12\x1a\n\x12value_content_type\x18\x07 \x01(\t\x12/\n\rfinish_reason\x18\x08 \x01(\x0e\x32\x18.anvilmq.v1.FinishReason\x12#\n\x05\x65rror\x18\t \x01(\x0b\x32\x14.anvilmq.v1.JobError\x12\x11\n\tcustom_id\x18\n \x01(\t\"^\n\x19GetChildrenValuesResponse\x12(\n\x08\x63hildren\x18\x01 \x03(\x0b\x32\x16.anvilmq.v1.ChildValue\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\x85\x01\n\x10ListFlowsRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x10\n\x08template\x18\x02 \x01(\t\x12)\n\x0broot_states\x18\x03 \x03(\x0e\x32\x14.anvilmq.v1.JobState\x12\x11\n\tpage_size\x18\x04 \x01(\x05\x12\x12\n\npage_token\x18\x05 \x01(\t\"L\n\x11ListFlowsResponse\x12\x1e\n\x05roots\x18\x01 \x03(\x0b\x32\x0f.anvilmq.v1.Job\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\";\n\x10RetryFlowRequest\x12\x0f\n\x07\x66low_id\x18\x01 \x01(\t\x12\x16\n\x0ereset_attempts\x18\x02 \x01(\x08\"*\n\x11RetryFlowResponse\x12\x15\n\rretried_count\x18\x01 \x01(\x05\"C\n\x11\x43\x61ncelFlowRequest\x12\x0f\n\x07\x66low_id\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\r\n\x05\x66orce\x18\x03 \x01(\x08\"F\n\x12\x43\x61ncelFlowResponse\x12\x17\n\x0f\x63\x61ncelled_count\x18\x01 \x01(\x05\x12\x17\n\x0fsignalled_count\x18\x02 \x01(\x05*\x92\x01\n\x08StepKind\x12\x19\n\x15STEP_KIND_UNSPECIFIED\x10\x00\x12\x11\n\rSTEP_KIND_JOB\x10\x01\x12\x16\n\x12STEP_KIND_FOR_EACH\x10\x02\x12\x14\n\x10STEP_KIND_SIGNAL\x10\x03\x12\x12\n\x0eSTEP_KIND_ROOT\x10\x04\x12\x16\n\x12STEP_KIND_TEMPLATE\x10\x05\x32\xd1\x05\n\x0b\x46lowService\x12\x42\n\x07\x41\x64\x64\x46low\x12\x1a.anvilmq.v1.AddFlowRequest\x1a\x1b.anvilmq.v1.AddFlowResponse\x12N\n\x0b\x41\x64\x64\x46lowBulk\x12\x1e.anvilmq.v1.AddFlowBulkRequest\x1a\x1f.anvilmq.v1.AddFlowBulkResponse\x12Q\n\x0c\x41\x64\x64\x46lowMerge\x12\x1f.anvilmq.v1.AddFlowMergeRequest\x1a .anvilmq.v1.AddFlowMergeResponse\x12\x42\n\x07GetFlow\x12\x1a.anvilmq.v1.GetFlowRequest\x1a\x1b.anvilmq.v1.GetFlowResponse\x12T\n\rBatchGetFlows\x12 .anvilmq.v1.BatchGetFlowsRequest\x1a!.anvilmq.v1.BatchGetFlowsResponse\x12`\n\x11GetChildrenValues\x12$.anvilmq.v1.GetChildrenValuesRequest\x1a%.anvilmq.v1.GetChildrenValuesResponse\x12H\n\tListFlows\x12\x1c.anvilmq.v1.ListFlowsRequest\x1a\x1d.anvilmq.v1.ListFlowsResponse\x12H\n\tRetryFlow\x12\x1c.anvilmq.v1.RetryFlowRequest\x1a\x1d.anvilmq.v1.RetryFlowResponse\x12K\n\nCancelFlow\x12\x1d.anvilmq.v1.CancelFlowRequest\x1a\x1e.anvilmq.v1.CancelFlowResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'anvilmq_proto.v1.flow_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_STEPKIND']._serialized_start=2721
-  _globals['_STEPKIND']._serialized_end=2843
+  _globals['_STEPKIND']._serialized_start=2868
+  _globals['_STEPKIND']._serialized_end=3014
   _globals['_ADDFLOWREQUEST']._serialized_start=81
   _globals['_ADDFLOWREQUEST']._serialized_end=133
   _globals['_ADDEDNODE']._serialized_start=135
@@ -46,35 +46,35 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETFLOWREQUEST']._serialized_start=913
   _globals['_GETFLOWREQUEST']._serialized_end=1001
   _globals['_FLOWTREE']._serialized_start=1004
-  _globals['_FLOWTREE']._serialized_end=1139
-  _globals['_STEPINFO']._serialized_start=1142
-  _globals['_STEPINFO']._serialized_end=1330
-  _globals['_GETFLOWRESPONSE']._serialized_start=1332
-  _globals['_GETFLOWRESPONSE']._serialized_end=1424
-  _globals['_BATCHGETFLOWSREQUEST']._serialized_start=1426
-  _globals['_BATCHGETFLOWSREQUEST']._serialized_end=1466
-  _globals['_FLOWSUMMARY']._serialized_start=1469
-  _globals['_FLOWSUMMARY']._serialized_end=1736
-  _globals['_BATCHGETFLOWSRESPONSE']._serialized_start=1738
-  _globals['_BATCHGETFLOWSRESPONSE']._serialized_end=1801
-  _globals['_GETCHILDRENVALUESREQUEST']._serialized_start=1803
-  _globals['_GETCHILDRENVALUESREQUEST']._serialized_end=1905
-  _globals['_CHILDVALUE']._serialized_start=1908
-  _globals['_CHILDVALUE']._serialized_end=2163
-  _globals['_GETCHILDRENVALUESRESPONSE']._serialized_start=2165
-  _globals['_GETCHILDRENVALUESRESPONSE']._serialized_end=2259
-  _globals['_LISTFLOWSREQUEST']._serialized_start=2262
-  _globals['_LISTFLOWSREQUEST']._serialized_end=2395
-  _globals['_LISTFLOWSRESPONSE']._serialized_start=2397
-  _globals['_LISTFLOWSRESPONSE']._serialized_end=2473
-  _globals['_RETRYFLOWREQUEST']._serialized_start=2475
-  _globals['_RETRYFLOWREQUEST']._serialized_end=2534
-  _globals['_RETRYFLOWRESPONSE']._serialized_start=2536
-  _globals['_RETRYFLOWRESPONSE']._serialized_end=2578
-  _globals['_CANCELFLOWREQUEST']._serialized_start=2580
-  _globals['_CANCELFLOWREQUEST']._serialized_end=2647
-  _globals['_CANCELFLOWRESPONSE']._serialized_start=2649
-  _globals['_CANCELFLOWRESPONSE']._serialized_end=2719
-  _globals['_FLOWSERVICE']._serialized_start=2846
-  _globals['_FLOWSERVICE']._serialized_end=3567
+  _globals['_FLOWTREE']._serialized_end=1158
+  _globals['_STEPINFO']._serialized_start=1161
+  _globals['_STEPINFO']._serialized_end=1476
+  _globals['_GETFLOWRESPONSE']._serialized_start=1478
+  _globals['_GETFLOWRESPONSE']._serialized_end=1570
+  _globals['_BATCHGETFLOWSREQUEST']._serialized_start=1572
+  _globals['_BATCHGETFLOWSREQUEST']._serialized_end=1612
+  _globals['_FLOWSUMMARY']._serialized_start=1615
+  _globals['_FLOWSUMMARY']._serialized_end=1882
+  _globals['_BATCHGETFLOWSRESPONSE']._serialized_start=1884
+  _globals['_BATCHGETFLOWSRESPONSE']._serialized_end=1947
+  _globals['_GETCHILDRENVALUESREQUEST']._serialized_start=1949
+  _globals['_GETCHILDRENVALUESREQUEST']._serialized_end=2051
+  _globals['_CHILDVALUE']._serialized_start=2054
+  _globals['_CHILDVALUE']._serialized_end=2309
+  _globals['_GETCHILDRENVALUESRESPONSE']._serialized_start=2311
+  _globals['_GETCHILDRENVALUESRESPONSE']._serialized_end=2405
+  _globals['_LISTFLOWSREQUEST']._serialized_start=2408
+  _globals['_LISTFLOWSREQUEST']._serialized_end=2541
+  _globals['_LISTFLOWSRESPONSE']._serialized_start=2543
+  _globals['_LISTFLOWSRESPONSE']._serialized_end=2619
+  _globals['_RETRYFLOWREQUEST']._serialized_start=2621
+  _globals['_RETRYFLOWREQUEST']._serialized_end=2680
+  _globals['_RETRYFLOWRESPONSE']._serialized_start=2682
+  _globals['_RETRYFLOWRESPONSE']._serialized_end=2724
+  _globals['_CANCELFLOWREQUEST']._serialized_start=2726
+  _globals['_CANCELFLOWREQUEST']._serialized_end=2793
+  _globals['_CANCELFLOWRESPONSE']._serialized_start=2795
+  _globals['_CANCELFLOWRESPONSE']._serialized_end=2865
+  _globals['_FLOWSERVICE']._serialized_start=3017
+  _globals['_FLOWSERVICE']._serialized_end=3738
 # @@protoc_insertion_point(module_scope)

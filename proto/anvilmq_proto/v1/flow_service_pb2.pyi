@@ -15,11 +15,13 @@ class StepKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     STEP_KIND_FOR_EACH: _ClassVar[StepKind]
     STEP_KIND_SIGNAL: _ClassVar[StepKind]
     STEP_KIND_ROOT: _ClassVar[StepKind]
+    STEP_KIND_TEMPLATE: _ClassVar[StepKind]
 STEP_KIND_UNSPECIFIED: StepKind
 STEP_KIND_JOB: StepKind
 STEP_KIND_FOR_EACH: StepKind
 STEP_KIND_SIGNAL: StepKind
 STEP_KIND_ROOT: StepKind
+STEP_KIND_TEMPLATE: StepKind
 
 class AddFlowRequest(_message.Message):
     __slots__ = ("root",)
@@ -115,19 +117,21 @@ class GetFlowRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., from_root: bool = ..., depth: _Optional[int] = ..., max_children: _Optional[int] = ...) -> None: ...
 
 class FlowTree(_message.Message):
-    __slots__ = ("job", "children", "truncated", "step")
+    __slots__ = ("job", "children", "truncated", "step", "item_json")
     JOB_FIELD_NUMBER: _ClassVar[int]
     CHILDREN_FIELD_NUMBER: _ClassVar[int]
     TRUNCATED_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
+    ITEM_JSON_FIELD_NUMBER: _ClassVar[int]
     job: _types_pb2.Job
     children: _containers.RepeatedCompositeFieldContainer[FlowTree]
     truncated: bool
     step: StepInfo
-    def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowTree, _Mapping]]] = ..., truncated: bool = ..., step: _Optional[_Union[StepInfo, _Mapping]] = ...) -> None: ...
+    item_json: str
+    def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowTree, _Mapping]]] = ..., truncated: bool = ..., step: _Optional[_Union[StepInfo, _Mapping]] = ..., item_json: _Optional[str] = ...) -> None: ...
 
 class StepInfo(_message.Message):
-    __slots__ = ("kind", "depends_on", "run_if", "optional", "conditional", "parallelism", "signal_timeout_ms")
+    __slots__ = ("kind", "depends_on", "run_if", "optional", "conditional", "parallelism", "signal_timeout_ms", "cleanup", "template", "max_failures", "timeout_ms", "finally_timeout_ms")
     KIND_FIELD_NUMBER: _ClassVar[int]
     DEPENDS_ON_FIELD_NUMBER: _ClassVar[int]
     RUN_IF_FIELD_NUMBER: _ClassVar[int]
@@ -135,6 +139,11 @@ class StepInfo(_message.Message):
     CONDITIONAL_FIELD_NUMBER: _ClassVar[int]
     PARALLELISM_FIELD_NUMBER: _ClassVar[int]
     SIGNAL_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    CLEANUP_FIELD_NUMBER: _ClassVar[int]
+    TEMPLATE_FIELD_NUMBER: _ClassVar[int]
+    MAX_FAILURES_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    FINALLY_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     kind: StepKind
     depends_on: _containers.RepeatedScalarFieldContainer[str]
     run_if: _types_pb2.RunIf
@@ -142,7 +151,12 @@ class StepInfo(_message.Message):
     conditional: bool
     parallelism: int
     signal_timeout_ms: int
-    def __init__(self, kind: _Optional[_Union[StepKind, str]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[_types_pb2.RunIf, str]] = ..., optional: bool = ..., conditional: bool = ..., parallelism: _Optional[int] = ..., signal_timeout_ms: _Optional[int] = ...) -> None: ...
+    cleanup: bool
+    template: str
+    max_failures: int
+    timeout_ms: int
+    finally_timeout_ms: int
+    def __init__(self, kind: _Optional[_Union[StepKind, str]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[_types_pb2.RunIf, str]] = ..., optional: bool = ..., conditional: bool = ..., parallelism: _Optional[int] = ..., signal_timeout_ms: _Optional[int] = ..., cleanup: bool = ..., template: _Optional[str] = ..., max_failures: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., finally_timeout_ms: _Optional[int] = ...) -> None: ...
 
 class GetFlowResponse(_message.Message):
     __slots__ = ("root", "counts")

@@ -59,6 +59,8 @@ class FinishReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     FINISH_REASON_DEPENDENCY_FAILED: _ClassVar[FinishReason]
     FINISH_REASON_INVALID_INPUT: _ClassVar[FinishReason]
     FINISH_REASON_SIGNAL_TIMEOUT: _ClassVar[FinishReason]
+    FINISH_REASON_DEADLINE_EXCEEDED: _ClassVar[FinishReason]
+    FINISH_REASON_CLEANUP_FAILED: _ClassVar[FinishReason]
 
 class BackoffKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -194,6 +196,8 @@ FINISH_REASON_CONDITION_NOT_MET: FinishReason
 FINISH_REASON_DEPENDENCY_FAILED: FinishReason
 FINISH_REASON_INVALID_INPUT: FinishReason
 FINISH_REASON_SIGNAL_TIMEOUT: FinishReason
+FINISH_REASON_DEADLINE_EXCEEDED: FinishReason
+FINISH_REASON_CLEANUP_FAILED: FinishReason
 BACKOFF_KIND_UNSPECIFIED: BackoffKind
 BACKOFF_KIND_FIXED: BackoffKind
 BACKOFF_KIND_EXPONENTIAL: BackoffKind
@@ -398,21 +402,23 @@ class JobSpec(_message.Message):
     def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., delay_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., deduplication: _Optional[_Union[Deduplication, _Mapping]] = ..., lifo: bool = ..., run_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., expires_after_ms: _Optional[int] = ..., custom_id: _Optional[str] = ..., history: _Optional[_Union[JobHistory, _Mapping]] = ...) -> None: ...
 
 class FlowNode(_message.Message):
-    __slots__ = ("job", "children", "key", "on_failure", "graph")
+    __slots__ = ("job", "children", "key", "on_failure", "graph", "template")
     JOB_FIELD_NUMBER: _ClassVar[int]
     CHILDREN_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     ON_FAILURE_FIELD_NUMBER: _ClassVar[int]
     GRAPH_FIELD_NUMBER: _ClassVar[int]
+    TEMPLATE_FIELD_NUMBER: _ClassVar[int]
     job: JobSpec
     children: _containers.RepeatedCompositeFieldContainer[FlowNode]
     key: str
     on_failure: ChildFailurePolicy
     graph: Graph
-    def __init__(self, job: _Optional[_Union[JobSpec, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowNode, _Mapping]]] = ..., key: _Optional[str] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., graph: _Optional[_Union[Graph, _Mapping]] = ...) -> None: ...
+    template: TemplateRef
+    def __init__(self, job: _Optional[_Union[JobSpec, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowNode, _Mapping]]] = ..., key: _Optional[str] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., graph: _Optional[_Union[Graph, _Mapping]] = ..., template: _Optional[_Union[TemplateRef, _Mapping]] = ...) -> None: ...
 
 class Graph(_message.Message):
-    __slots__ = ("steps", "name", "labels", "idempotency_key", "idempotency_mode", "policy")
+    __slots__ = ("steps", "name", "labels", "idempotency_key", "idempotency_mode", "policy", "finally_steps", "timeout_ms", "finally_timeout_ms")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -426,16 +432,30 @@ class Graph(_message.Message):
     IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
     IDEMPOTENCY_MODE_FIELD_NUMBER: _ClassVar[int]
     POLICY_FIELD_NUMBER: _ClassVar[int]
+    FINALLY_STEPS_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    FINALLY_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     steps: _containers.RepeatedCompositeFieldContainer[Step]
     name: str
     labels: _containers.ScalarMap[str, str]
     idempotency_key: str
     idempotency_mode: IdempotencyMode
     policy: JobPolicy
-    def __init__(self, steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., name: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ...) -> None: ...
+    finally_steps: _containers.RepeatedCompositeFieldContainer[Step]
+    timeout_ms: int
+    finally_timeout_ms: int
+    def __init__(self, steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., name: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., finally_steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., timeout_ms: _Optional[int] = ..., finally_timeout_ms: _Optional[int] = ...) -> None: ...
+
+class TemplateRef(_message.Message):
+    __slots__ = ("name", "parameters_json")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PARAMETERS_JSON_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    parameters_json: str
+    def __init__(self, name: _Optional[str] = ..., parameters_json: _Optional[str] = ...) -> None: ...
 
 class Step(_message.Message):
-    __slots__ = ("name", "job", "signal", "depends_on", "run_if", "when", "for_each_json", "parallelism", "optional")
+    __slots__ = ("name", "job", "signal", "depends_on", "run_if", "when", "for_each_json", "parallelism", "optional", "template", "max_failures")
     NAME_FIELD_NUMBER: _ClassVar[int]
     JOB_FIELD_NUMBER: _ClassVar[int]
     SIGNAL_FIELD_NUMBER: _ClassVar[int]
@@ -445,6 +465,8 @@ class Step(_message.Message):
     FOR_EACH_JSON_FIELD_NUMBER: _ClassVar[int]
     PARALLELISM_FIELD_NUMBER: _ClassVar[int]
     OPTIONAL_FIELD_NUMBER: _ClassVar[int]
+    TEMPLATE_FIELD_NUMBER: _ClassVar[int]
+    MAX_FAILURES_FIELD_NUMBER: _ClassVar[int]
     name: str
     job: JobSpec
     signal: StepSignal
@@ -454,7 +476,9 @@ class Step(_message.Message):
     for_each_json: str
     parallelism: int
     optional: bool
-    def __init__(self, name: _Optional[str] = ..., job: _Optional[_Union[JobSpec, _Mapping]] = ..., signal: _Optional[_Union[StepSignal, _Mapping]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[RunIf, str]] = ..., when: _Optional[_Union[StepCondition, _Mapping]] = ..., for_each_json: _Optional[str] = ..., parallelism: _Optional[int] = ..., optional: bool = ...) -> None: ...
+    template: TemplateRef
+    max_failures: int
+    def __init__(self, name: _Optional[str] = ..., job: _Optional[_Union[JobSpec, _Mapping]] = ..., signal: _Optional[_Union[StepSignal, _Mapping]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[RunIf, str]] = ..., when: _Optional[_Union[StepCondition, _Mapping]] = ..., for_each_json: _Optional[str] = ..., parallelism: _Optional[int] = ..., optional: bool = ..., template: _Optional[_Union[TemplateRef, _Mapping]] = ..., max_failures: _Optional[int] = ...) -> None: ...
 
 class StepSignal(_message.Message):
     __slots__ = ("timeout_ms",)

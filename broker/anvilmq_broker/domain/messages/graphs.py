@@ -14,6 +14,7 @@ class StepKind(IntEnum):
     FOR_EACH = 2
     SIGNAL = 3
     ROOT = 4
+    TEMPLATE = 5
 
 
 class RunIf(IntEnum):

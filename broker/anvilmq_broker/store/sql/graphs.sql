@@ -1,8 +1,8 @@
 -- name: insert_graph_steps
 -- Store the definitions of new steps and roots.
 -- rows: job_id int, flow_id int, name text, optional small, weight small, info blob, definition blob
-INSERT INTO graph_steps (job_id, flow_id, name, optional, weight, info, definition)
-SELECT :job_id, :flow_id, :name, :optional, :weight, :info, :definition FROM rows WHERE true;
+INSERT INTO graph_steps (job_id, flow_id, graph_id, name, optional, cleanup, weight, info, definition)
+SELECT :job_id, :flow_id, :flow_id, :name, :optional, 0, :weight, :info, :definition FROM rows WHERE true;
 
 -- name: insert_graph_dependencies
 -- Store the dependencies of new steps.
