@@ -42,6 +42,7 @@ from anvilmq.cli.connections import open_admin
 from anvilmq.cli.context import Environment
 from anvilmq.cli.input.options import option
 from anvilmq.cli.output.terminal import Terminal
+from anvilmq.cli.overview import Overview
 from anvilmq.cli.registration import HELP_OPTION, register, shared_options, with_signature
 
 if TYPE_CHECKING:
@@ -84,8 +85,9 @@ def _root_command() -> Any:
 
 
 def build_app() -> typer.Typer:
-    """Build the command tree, in the order that `--help` lists it."""
+    """Build the command tree."""
     app = _group(_HELP, *_root_parameters())
+    app.info.cls = Overview
     register(app, "dev", dev.dev, prints_data=False, connects=False)
     register(app, "dashboard", dashboard.dashboard, prints_data=False)
     register(app, "add", add.add)

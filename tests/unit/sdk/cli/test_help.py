@@ -1,5 +1,6 @@
 """Help text and option parsing."""
 
+import re
 import subprocess
 import sys
 
@@ -142,3 +143,10 @@ def test_short_help_option_works_at_every_level(shell, words):
     assert (result.code, result.err) == (0, "")
     assert result.out.startswith(" ".join(("Usage: anvilmq", *words)))
     assert result.out == shell.run(*words, "--help").out
+
+
+def test_overview_lists_every_command_once_and_starts_with_the_everyday_ones(shell):
+    overview = shell.run("--help").out.partition("\nOptions:")[0]
+    listed = re.findall(r"(?m)^  (\w+)  +\w", overview)
+    assert sorted(listed) == sorted({words.split()[0] for words in COMMANDS})
+    assert listed[:3] == ["job", "schedule", "flow"]
