@@ -32,6 +32,7 @@ plugins:
 nav:
   - index.md
   - Tutorials:
+      - tutorial/kubernetes.md
       - tutorial/first-job.md
       - tutorial/graphs.md
       - tutorial/flows.md

@@ -16,9 +16,11 @@ from tests.e2e.docs.snippets import Command, Shell, Snippet
 from tests.support.broker_process import BrokerProcess, free_ports
 
 _START_S = 30
+# tests/e2e/kubernetes follows the tutorial that needs a cluster.
+_TUTORIALS = sorted({path.name for path in (snippets.ROOT / "docs/tutorial").glob("*.md")} - {"kubernetes.md"})
 
 
-@pytest.mark.parametrize("tutorial", sorted(path.name for path in (snippets.ROOT / "docs/tutorial").glob("*.md")))
+@pytest.mark.parametrize("tutorial", _TUTORIALS)
 def test_each_tutorial_works_as_written(tmp_path: Path, tutorial: str) -> None:
     grpc, http = (f"127.0.0.1:{port}" for port in free_ports(2))
     settings = {"ANVILMQ_GRPC_ADDRESS": grpc, "ANVILMQ_HTTP_ADDRESS": http, "ANVILMQ_URL": grpc}
