@@ -168,7 +168,7 @@ docs: $(STAMP) ## Build the manual into build/docs and check its links
 e2e-cluster: $(STAMP) ## Run the Kubernetes tests on a kind cluster
 	@PYTHONSAFEPATH= PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m tests.e2e.kubernetes $(ARGS)
 
-.PHONY: twins pod-disruptions upgrade-first-release upgrade-import
+.PHONY: twins pod-disruptions upgrade-earlier-releases upgrade-import
 twins: ## Compare CronJobs with their imports under every fault on a kind cluster (e2e-cluster omits the slow ones)
 	@ANVILMQ_TEST_CAUSE_SECONDS=60 $(MAKE) e2e-cluster \
 		ARGS="-rP tests/e2e/kubernetes/test_twins.py tests/e2e/kubernetes/long_twins.py $(ARGS)"
@@ -179,8 +179,9 @@ pod-disruptions: ## Disrupt 50 running pod jobs on a kind cluster (e2e-cluster u
 upgrade-import: ## Upgrade a namespace whose CronJobs were imported with b93a2b5
 	@$(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/long_import_upgrade.py $(ARGS)"
 
-upgrade-first-release: ## Upgrade the chart from 0c682d2 under load (e2e-cluster upgrades from 88a466e)
-	@ANVILMQ_TEST_RELEASE=0c682d2 $(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/test_upgrade.py $(ARGS)"
+upgrade-earlier-releases: ## Upgrade the chart from 0c682d2 and 88a466e under load (e2e-cluster upgrades from b93a2b5)
+	@for commit in 0c682d2 88a466e; do \
+		ANVILMQ_TEST_RELEASE=$$commit $(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/test_upgrade.py $(ARGS)" || exit; done
 
 .PHONY: e2e-images
 e2e-images: $(STAMP) ## Build, run and push the images (needs a container engine, as e2e-cluster does)
