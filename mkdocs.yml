@@ -35,13 +35,17 @@ nav:
       - tutorial/kubernetes.md
       - tutorial/first-job.md
       - tutorial/graphs.md
-      - tutorial/flows.md
       - tutorial/durable-handlers.md
+  - Planning:
+      - choose-a-feature.md
+      - howto/production.md
+      - reference/platforms.md
   - Migration:
       - howto/migrate-cronjobs.md
       - howto/migrate-from-celery.md
       - howto/migrate-from-bullmq.md
       - howto/migrate-from-groupmq.md
+      - tutorial/flows.md
   - Jobs and queues:
       - howto/schedule-jobs.md
       - howto/retries.md
@@ -51,11 +55,13 @@ nav:
       - howto/deduplication.md
       - howto/durable-handlers.md
       - howto/manage-jobs.md
+      - howto/retention.md
       - howto/events.md
   - Python:
       - howto/job-options.md
       - howto/run-workers.md
       - howto/payloads.md
+      - howto/progress-and-logs.md
       - howto/test-your-handlers.md
       - howto/isolate-jobs.md
       - howto/middleware.md
@@ -91,6 +97,7 @@ nav:
       - howto/dashboard.md
       - howto/monitoring.md
   - Concepts:
+      - explanation/job-states.md
       - explanation/guarantees.md
       - explanation/flows.md
       - explanation/performance.md
@@ -106,10 +113,22 @@ nav:
       - reference/metrics.md
       - reference/errors.md
       - reference/limits.md
-      - reference/durable-handlers.md
       - reference/semantics.md
       - reference/glossary.md
+  - Details and exceptions:
+      - reference/jobs.md
+      - reference/schedules.md
+      - reference/deduplication.md
+      - reference/durable-handlers.md
+      - reference/handlers.md
+      - reference/python.md
+      - reference/kubernetes.md
+      - reference/storage.md
+      - reference/diagnostics.md
+      - reference/cronjobs.md
+      - reference/bullmq.md
+      - reference/groupmq.md
   - Contributing:
       - contributing/cluster.md
       - contributing/release.md
-      - adr/0001-one-wheel-four-packages.md
+      - adr/0001-one-wheel.md
