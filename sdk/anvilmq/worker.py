@@ -60,10 +60,13 @@ class Pool(msgspec.Struct, frozen=True):
     Attributes:
         queues: From 1 to 64 queue names. A queue can belong to only one pool.
         concurrency: The maximum number of jobs that run at once.
+        detached: Whether the work runs outside the worker, as pods do. This tells the broker that the jobs did not cause
+            the worker's crashes, so that it restarts them together, and up to 100 times.
     """
 
     queues: tuple[str, ...]
     concurrency: int = 8
+    detached: bool = False
 
     def __post_init__(self) -> None:
         if self.concurrency < 1:
@@ -218,7 +221,7 @@ class Worker:
                 _ = job.payload_type  # Report unresolvable annotations now instead of on every attempt.
         client = self._app.client
         pools = [
-            Slots(number, pool.queues, pool.concurrency, self._prefetch)
+            Slots(number, pool.queues, pool.concurrency, self._prefetch, detached=pool.detached)
             for number, pool in enumerate(self.pools, start=1)
         ]
         if count := self._router.initial_processes(pools):
