@@ -231,7 +231,18 @@ lock: $(BIN)/uv ## Update requirements.lock (ARGS=--upgrade for newer versions)
 		--output-file images/build-requirements.lock
 	@! grep -n '://' requirements.lock || { echo "error: requirements.lock must not contain URLs" >&2; exit 1; }
 
-bench: $(STAMP) ## Run a benchmark (ARGS=--help)
+.PHONY: libsql test-libsql
+LIBSQL := build/libsqlite3.so.0
+libsql: $(LIBSQL) ## Compile the libSQL library that the image ships (needs Cargo and a C compiler)
+
+$(LIBSQL): $(wildcard images/libsql/*)
+	@images/libsql/build.sh $@
+
+test-libsql: $(STAMP) $(LIBSQL) ## Run the conformance, crash, power-cut, backup and compatibility tests on that library
+	@LD_PRELOAD="$(CURDIR)/$(LIBSQL)" ANVILMQ_TEST_DATABASES=libsql $(PYTEST) tests/unit/conformance tests/unit/backup \
+		tests/e2e/disk tests/e2e/processes tests/compatibility/test_data.py $(ARGS)
+
+bench: $(STAMP) $(if $(shell command -v cargo),$(LIBSQL)) ## Run a benchmark (ARGS=--help)
 	@PYTHONSAFEPATH= $(BIN)/python -m bench $(ARGS)
 
 clean: ## Remove .venv, caches and build output
