@@ -88,6 +88,7 @@ nav:
       - howto/secure-the-broker.md
       - howto/choose-a-store.md
       - howto/high-availability.md
+      - howto/scale-beyond-one-broker.md
       - howto/migrate-between-stores.md
       - howto/back-up-and-restore.md
       - howto/disk-space.md

@@ -13,6 +13,7 @@ from bench import machine, report
 
 _BENCHMARKS = [
     "peers",
+    "disks",
     "single_adds",
     "bulk_adds",
     "open_loop",
@@ -20,6 +21,7 @@ _BENCHMARKS = [
     "latency",
     "unary_calls",
     "postgres",
+    "brokers",
     "backlog",
     "flows",
     "workflows",
