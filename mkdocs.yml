@@ -54,6 +54,7 @@ nav:
       - howto/queues.md
       - howto/deduplication.md
       - howto/durable-handlers.md
+      - howto/approvals.md
       - howto/manage-jobs.md
       - howto/retention.md
       - howto/events.md

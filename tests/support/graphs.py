@@ -7,10 +7,11 @@ from collections.abc import Iterator
 from typing import Any
 
 from anvilmq_broker.domain.flows import graph
+from anvilmq_broker.domain.messages.approvals import DecideApproval, ListApprovals
 from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, FlowTree, GetFlow, NewNode
+from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, FlowTree, GetFlow, ListFlows, NewNode
 from anvilmq_broker.domain.messages.jobs import DeleteJob, JobRecord, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.state import FinishReason
@@ -144,7 +145,9 @@ def workload(store: StoreDriver) -> Iterator[str]:
     for result in (b"[1, 2]", b"1", b"2"):
         store.settle(bundles.complete(store.start("graphs"), result))
     graph.job("approve")
-    graph.signal("approve")
+    store.query(ListApprovals(include_data=True))
+    store.query(ListFlows(awaiting_approval=True))
+    store.send(DecideApproval(graph.ref, "approve", True))
     yield "run a graph"
     store.send(RetryJob(graph["list"]))
     store.send(DeleteJob(graph.ref))

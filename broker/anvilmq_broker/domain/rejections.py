@@ -109,6 +109,11 @@ def no_signal_step(target: Job, name: str, names: list[str]) -> Rejection:
     return Rejection("INVALID_FIELD", message, "name")
 
 
+def approval_conflict(step: Job, name: str, problem: str) -> Rejection:
+    """Reject a decision that came too late."""
+    return _wrong_state("JOB_STATE", step, f"(step {name!r}) {problem}", "step")
+
+
 def graph_incomplete(job: Job) -> Rejection:
     """Reject a retry in a finished graph that has lost some of its jobs."""
     problem = "cannot be retried, because other jobs of its flow have been removed; run the flow again"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq_broker.domain.jobs.checkpoints import NO_DEADLINE_MS
-from anvilmq_broker.domain.jobs.job import HELD
+from anvilmq_broker.domain.jobs.job import HELD, JOBLESS
 from anvilmq_broker.domain.messages.checkpoints import Kind
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, SettleOutcome, State
 
@@ -60,6 +60,7 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "FLAG_RELATIVE_DELAY": RELATIVE_DELAY,
     "FLAG_RELATIVE_EXPIRY": RELATIVE_EXPIRY,
     "FLAG_HELD": HELD << GRAPH_SHIFT,
+    "FLAG_JOBLESS": JOBLESS << GRAPH_SHIFT,
     "FLAG_NODE": NODE,
     "FLAG_OWN_RETENTION": OWN_RETENTION,
     "FLAG_SUCCESSOR": SUCCESSOR,

@@ -14,6 +14,7 @@ from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerI
 from anvilmq_proto.v1.types_pb2 import JobPolicy, JobSpec
 
 _FIELDS_OF_FEATURE: Final = {
+    "approvals": "ListFlowsRequest.awaiting_approval",
     "backfill": "TriggerSchedulerRequest.tick_at_ms",
     "blocked_jobs": "ReportProgressRequest.blocked",
     "child_removal": """DeleteJobRequest.keep_for_parent CleanQueueRequest.remove_parents

@@ -182,6 +182,7 @@ def _flows() -> typer.Typer:
     register(group, "tree", flows.tree)
     register(group, "steps", flow_steps.steps)
     register(group, "watch", flows.watch)
+    register(group, "approvals", flow_steps.list_approvals)
     register(group, "approve", flow_steps.approve)
     register(group, "reject", flow_steps.reject)
     register(group, "retry", flows.retry)

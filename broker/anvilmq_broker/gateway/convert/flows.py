@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.flows import graph
 from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.flows import FlowTree, NewNode
 from anvilmq_broker.domain.state import ChildFailure, State
 from anvilmq_broker.gateway import validate
@@ -174,7 +175,13 @@ def flow_tree_message(tree: FlowTree, now_ms: int) -> pb.FlowTree:
         children=[flow_tree_message(child, now_ms) for child in tree.children],
         truncated=tree.truncated,
         step=None if tree.step is None else step_info_message(tree.step),
+        decision=None if tree.decision is None else decision_message(tree.decision),
+        item_counts=counts_message(tree.item_counts) if tree.item_counts else None,
     )
+
+
+def decision_message(decision: Decision) -> pb.Decision:
+    return pb.Decision(approved=decision.approved, token_name=decision.token_name, decided_at_ms=decision.at_ms)
 
 
 def counts_message(counts: dict[int, int]) -> types_pb2.JobCounts:

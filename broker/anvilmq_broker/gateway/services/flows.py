@@ -201,6 +201,7 @@ def _summary(summary: FlowSummary, now_ms: int) -> pb.FlowSummary:
         finished_at_ms=root.finished_at_ms,
         counts=counts_message(summary.counts),
         is_graph=summary.root.jobless,
+        waiting_approvals=root.waiting_approvals,
     )
 
 
@@ -248,6 +249,7 @@ async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest)
         validate.page_size(request.page_size),
         context.pages.position(request, int),
         None if request.queue else call.allowed,
+        request.awaiting_approval,
     )
     page = await context.query(query, JobPage)
     now_ms = context.clock.wall_ms()

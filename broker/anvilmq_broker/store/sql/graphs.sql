@@ -84,7 +84,7 @@ SELECT name, info FROM graph_steps WHERE job_id = :job_id;
 
 -- name: export_graph_steps
 -- Export all steps.
-SELECT job_id, flow_id, name, optional, weight, info, definition FROM graph_steps ORDER BY job_id;
+SELECT job_id, flow_id, name, optional, weight, info, definition, decision FROM graph_steps ORDER BY job_id;
 
 -- name: export_graph_dependencies
 -- Export all dependencies.

@@ -1,5 +1,6 @@
 """Checking, running, drawing, approving and retrying graphs."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -48,10 +49,10 @@ def test_steps_are_drawn_in_running_order_and_can_be_approved(shell, broker, flo
     broker.advance(4)
     drawn = shell.run("flow steps", flow_id)
     assert drawn.lines == [
-        f"sales running 16s {flow_id}",
+        f"sales awaiting_approval 16s {flow_id}",
         "STEP STATE TIME TIMELINE DETAILS",
         "list completed 8s █████████·······",
-        "convert ← list completed 4s ········█████··· 1/1 items",
+        "convert ← list completed 4s ········█████··· 1 completed",
         f"approve ← convert awaiting_signal 4s ············████ times out in 56s, run `anvilmq flow approve {flow_id} approve`",
         "publish ← convert, approve pending ················ waiting for approve",
         "alert ← publish pending ················ waiting for publish",
@@ -91,6 +92,19 @@ def test_a_failed_item_is_shown_and_the_flow_can_be_retried_from_a_step(shell, b
     assert shell.run("flow retry --from lst", flow_id).code == 3
     assert shell.run("flow retry --from list", flow_id).out == "retried from list\n"
     assert broker.job(broker.claim("etl")["job_id"]).name == "list"
+
+
+def test_an_approver_finds_inspects_and_decides_an_approval(shell, broker, flow_id):
+    assert shell.run("flow list --awaiting-approval -o name").lines == []
+    broker.complete(broker.claim("etl"), b"true")
+    assert shell.run("flow approvals").lines[1] == f"{flow_id} sales approve 0ms 1m"
+    assert "awaiting_approval" in shell.run("flow list --awaiting-approval").lines[1]
+    assert "State: awaiting_approval" in shell.run("flow get", flow_id).lines
+    assert shell.run("flow approvals", flow_id).lines[-2:] == ["Results: convert: [true]", "Next steps: publish: null"]
+    shell.run("flow reject", flow_id)
+    assert shell.run("flow approvals -o name").lines == []
+    (row,) = [line for line in shell.run("flow steps", flow_id).lines if line.startswith("approve")]
+    assert re.search(r"cancelled .* rejected at \d{4}-.*Z$", row)
 
 
 def test_a_tree_can_be_drawn_in_running_order(shell):

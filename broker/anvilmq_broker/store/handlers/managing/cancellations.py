@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import CancelFlow, CancelledFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, CancelledJob
@@ -16,6 +17,7 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.common import saving, subtrees
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.rows import approval_rows
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -27,6 +29,8 @@ def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
     descendants = subtrees.descendants(tx, job) if command.cascade or (job.is_held and job.is_jobless) else []
     if (rejection := queue_scope.check(descendants, command.allowed)) is not None:
         return Applied(rejection, [])
+    if job.is_jobless and not job.terminal:
+        approval_rows.put_decision(tx.db, job.number, Decision(False, command.token_name, tx.now_ms))
     _, _, effects = cancel_all(tx, [job, *descendants], command.reason, force=command.force)
     after = tx.load(command.ref) if effects else job
     assert after is not None

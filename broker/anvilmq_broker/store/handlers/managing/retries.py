@@ -80,6 +80,8 @@ def retry_in_graph(tx: Transaction, reset: Reset | Rejection, **options: bool) -
     for job in reset.jobs:
         if job.durable and (job.is_jobless or job.number in reset.restarted):
             tx.db.run("delete_checkpoints", job.number)
+    if jobless := [job.number for job in reset.jobs if job.is_jobless]:
+        tx.db.run_each("clear_decisions", jobless)
     # Deleting children changes their parents.
     jobs = tx.load_many([job.number for job in reset.jobs]) if reset.removed else reset.jobs
     jobs = failures.without_handled_calls(tx, jobs, jobs)
