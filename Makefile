@@ -43,12 +43,12 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 # One extra process keeps the cores busy while the real-process tests wait.
 test: JOBS = $(shell $(BIN)/python -c 'import os; print(getattr(os, "process_cpu_count", os.cpu_count)() + 1)')
 test: lint ## Run static checks, unit tests and real-process tests (needs no root or container engine)
-	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/release --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/go --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring --ignore=tests/e2e/extras $(ARGS)
+	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/release --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/go --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring --ignore=tests/e2e/extras --ignore=tests/e2e/celery $(ARGS)
 
 unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 	@$(PYTEST) tests/unit $(ARGS)
 
-E2E := workflows e2e-lowest e2e-extras e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring e2e-images e2e-cluster
+E2E := workflows e2e-lowest e2e-extras e2e-celery e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring e2e-images e2e-cluster
 
 e2e: $(E2E) ## Run the tests that need other servers, a compiler or a cluster
 
@@ -67,6 +67,22 @@ extras: $(STAMP) ## Install each extra alone with its oldest and newest dependen
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.seaweedfs
 	@$(PYTEST) tests/e2e/extras $(ARGS)
+
+.PHONY: e2e-celery celery-oldest celery-cluster kill-celery
+e2e-celery: $(STAMP) ## Run the same scenarios on Celery with Redis and on AnvilMQ, and a Django project
+	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.redis_server
+	@UV=$(BIN)/uv scripts/test-celery.sh $(ARGS)
+
+celery-oldest: ## Run e2e-celery on the oldest supported version of Celery
+	@CELERY_VERSION=5.3.0 $(MAKE) e2e-celery
+
+celery-cluster: $(STAMP) ## Run a Django project's Celery tasks on a WorkerPool that scales from zero
+	@$(UV) pip install --quiet --python-version=3.13 --target build/celery-packages \
+		celery==5.7.0 django-celery-beat==2.9.0 django-celery-results==2.6.0 sentry-sdk
+	@$(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/long_celery.py $(ARGS)"
+
+kill-celery: ## Check Celery's tasks across 60 kills of the broker and the worker (e2e-celery uses 4)
+	@ANVILMQ_TEST_KILLS=60 $(MAKE) e2e-celery ARGS="-rP -k test_kills $(ARGS)"
 
 e2e-disk: $(STAMP) ## Test power cuts and I/O errors, and run a short soak (needs a C compiler)
 	@$(PYTEST) tests/e2e/disk $(ARGS)

@@ -118,6 +118,7 @@ nav:
       - reference/semantics.md
       - reference/glossary.md
   - Details and exceptions:
+      - reference/celery.md
       - reference/jobs.md
       - reference/schedules.md
       - reference/deduplication.md

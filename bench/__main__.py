@@ -30,6 +30,7 @@ _BENCHMARKS = [
     "long_calls",
     "scheduler_burst",
     "outbox",
+    "celery_tasks",
     "idle",
     "connections",
     "dashboard",

@@ -14,6 +14,7 @@ from anvilmq.cli import exits
 from anvilmq.cli.commands import (
     add,
     backfill,
+    celery_worker,
     dashboard,
     deduplication,
     dev,
@@ -160,6 +161,7 @@ def _job_groups() -> typer.Typer:
 def _workers() -> typer.Typer:
     group = _group("Run, list and drain workers.")
     register(group, "run", workers.run, prints_data=False)
+    register(group, "celery", celery_worker.run, prints_data=False)
     register(group, "exec", runners.exec_command, prints_data=False)
     register(group, "http", runners.http_command, prints_data=False)
     register(group, "list", workers.list_workers)
