@@ -11,8 +11,9 @@ ORDER BY j.flow_id DESC, j.id DESC LIMIT :page;
 -- List the steps of these flows that may be waiting for a signal.
 -- each: flow_id int
 SELECT j.flow_id, s.info
-FROM rows CROSS JOIN jobs AS j INDEXED BY jobs_approvals ON j.flow_id = :flow_id CROSS JOIN graph_steps AS s ON s.job_id = j.id
-WHERE j.state = WAITING_CHILDREN AND j.pending = 1 AND j.started_at IS NOT NULL AND j.traits & FLAG_JOBLESS <> 0;
+FROM rows CROSS JOIN jobs AS j INDEXED BY jobs_approvals CROSS JOIN graph_steps AS s ON s.job_id = j.id
+WHERE j.flow_id = :flow_id AND j.state = WAITING_CHILDREN AND j.pending = 1 AND j.started_at IS NOT NULL
+    AND j.traits & FLAG_JOBLESS <> 0;
 
 -- name: flow_roots
 -- Get the columns of `newest_flows` for these flows.
