@@ -163,6 +163,7 @@ class Shop:
             "retrying-jobs": "/jobs?retrying=1",
             "flows": "/flows",
             "graph": f"/flows/{await self.add_graph()}",
+            "approvals": "/approvals",
             "small-flow": f"/flows/{small_flow}",
             "large-flow": f"/flows/{large_flow}",
             "schedulers": "/schedulers",
