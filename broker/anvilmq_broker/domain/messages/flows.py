@@ -42,6 +42,7 @@ class AddFlows(msgspec.Struct, frozen=True, array_like=True, tag=18):
     """
 
     flows: list[list[NewNode]]
+    allowed: list[str] | None = None
 
 
 class AddedFlows(msgspec.Struct, frozen=True, array_like=True, tag=115):
@@ -147,6 +148,7 @@ class FlowTree(Value, frozen=True):
     step: StepInfo | None = None
     decision: Decision | None = None
     item_counts: dict[int, int] = {}
+    item: str = ""
 
 
 class FlowFound(msgspec.Struct, frozen=True, array_like=True, tag=161):

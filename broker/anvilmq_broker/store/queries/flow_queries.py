@@ -32,7 +32,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
-from anvilmq_broker.store.queries import approval_queries, records, step_details
+from anvilmq_broker.store.queries import approval_queries, graph_queries, records, step_details
 from anvilmq_broker.store.rows import graph_rows, job_rows
 
 _PAGE: Final = 50
@@ -67,9 +67,10 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
     children: dict[int, list[tuple[int, str]]] = {}
     for child, parent, queue_id in sorted(db.run("flow_edges", job.flow.number)):
         children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))
-    infos = graph_rows.infos(db, job.flow.number) if (root or job).graph_flags else {}
+    infos = graph_rows.infos(db, job.flow.number)
     steps = {number: info for number, (_, info) in infos.items()}
     tree = flow.build_tree(query, (root or job).number, children, partial(records.summaries, cache, db), steps)
+    tree = graph_queries.with_items(db, tree) if steps else tree
     return FlowFound(step_details.add_to(db, tree, now_ms), _progress(db, [job.flow], now_ms)[job.flow].counts)
 
 

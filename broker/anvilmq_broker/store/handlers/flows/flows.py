@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -12,6 +13,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import costs, rejections
 from anvilmq_broker.domain.errors import Constraint, Rejection
 from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.flows.composition import Composer
 from anvilmq_broker.domain.jobs import creation
 from anvilmq_broker.domain.jobs.job import Job, Origin
 from anvilmq_broker.domain.messages.adding import NewJob
@@ -24,6 +26,7 @@ from anvilmq_broker.store.deferred_work import InsertFlows, reserved_names
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.graphs import creation as graph_creation
 from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.rows import template_rows
 from anvilmq_broker.store.transaction import Transaction
 
 Nodes = Sequence[NewNode]
@@ -43,15 +46,26 @@ def add(tx: Transaction, group: list[AddFlows]) -> list[Applied]:
 
 
 def _add_one(tx: Transaction, writer: JobWriter, command: AddFlows) -> Applied:
-    validator = Validator(tx, writer)
-    for index, nodes in enumerate(command.flows):
-        rejection = flow.check_size(nodes, tx.limits) or validator.check(nodes, "root")
-        if rejection is not None:
-            return Applied(rejection if rejection is protocol.BLOCKED else replace(rejection, index=index), [])
+    validator, templates, prepared = Validator(tx, writer), composer(tx, command.allowed), list[list[NewNode]]()
+    for index, given in enumerate(command.flows):
+        nodes = flow.check_size(given, tx.limits) or (templates.prepare(given) if given[0].step else given)
+        if not isinstance(nodes, Rejection):
+            if not given[0].job.queue:
+                writer.prefetch_receipts([nodes[0].job])
+            nodes = validator.check(nodes, "root") or nodes
+        if isinstance(nodes, Rejection):
+            return Applied(nodes if nodes is protocol.BLOCKED else replace(nodes, index=index), [])
+        prepared.append(nodes)
+    command = AddFlows(prepared)
     if costs.needs_deferral(command):
         return _accept(tx, command)
     effects: list[Effect] = []
     return Applied(AddedFlows(_create_all(tx, writer, command.flows, effects)), effects)
+
+
+def composer(tx: Transaction, allowed: list[str] | None) -> Composer:
+    """Return the checker of the templates that a caller's flows run as steps."""
+    return Composer(partial(template_rows.find_spec, tx.db), allowed, tx.limits)
 
 
 def _accept(tx: Transaction, command: AddFlows) -> Applied:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from anvilmq_broker.domain import events, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow
@@ -17,6 +19,7 @@ from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.common import receipts, saving
 from anvilmq_broker.store.handlers.durable import calls
 from anvilmq_broker.store.handlers.flows import flows
+from anvilmq_broker.store.handlers.graphs import creation
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
 
@@ -34,7 +37,9 @@ def merge(tx: Transaction, command: MergeFlow) -> Applied:
     root = target.flow or target.ref
     if existing is not None:
         return Applied(MergedFlow(root, target.ref, target.state, existing, existing=True), [])
-    writer = JobWriter(tx)
+    if isinstance(nodes := flows.composer(tx, command.allowed).prepare(command.nodes, "children"), Rejection):
+        return Applied(nodes, [])
+    writer, command = JobWriter(tx), replace(command, nodes=nodes)
     rejection = flow.check_target(target, command) or _check_size(tx, target, command.nodes)
     if rejection is None:
         writer.prefetch_receipts([node.job for node in command.nodes])
@@ -93,7 +98,7 @@ def _attach(tx: Transaction, writer: JobWriter, target: Job, command: MergeFlow)
         saving.save_without_events(tx, [(target, gated)])
     else:
         effects += saving.save(tx, Change(target, gated, events.Kind.AWAITS_CHILDREN))
-    first = writer.add_tree(nodes, flow.positions(nodes, root, level), effects, target.origin, target.ref)
+    first = creation.add(tx, writer, nodes, effects, target.origin, target)
     writer.flush()
     if command.call:
         calls.record(tx, target, {key: JobRef(first + index, tx.now_ms) for key, index in tops.items()})

@@ -38,6 +38,11 @@ def upsert(tx: Transaction, group: list[UpsertTemplate]) -> list[Applied]:
 def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | Rejection:
     if (rejection := rendering.check(tx, command.spec)) is not None:
         return rejection
+    if isinstance(
+        nodes := flows.composer(tx, command.allowed).prepare(command.spec.nodes, storing=command.name), Rejection
+    ):
+        return nodes
+    command = replace(command, spec=replace(command.spec, nodes=nodes))
     stored = template_rows.find(tx.db, command.name)
     authorize = definition_scopes.check_template if stored else definition_scopes.check_template_users
     if (rejection := authorize(tx.db, command.name, command.allowed)) is not None:
@@ -99,6 +104,8 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
     name = template.DRY_RUN if command.dry_run else ids.encode(tx.now_ms, tx.staged.next_number)
     run_info = template.Run(name, tx.now_ms)
     nodes = rendering.render(tx, stored, command.parameters_json, run_info, command.headers)
+    if not isinstance(nodes, Rejection):
+        nodes = flows.composer(tx, command.allowed).prepare(nodes)
     if isinstance(nodes, Rejection):
         return rendering.to_applied(nodes)
     if key:

@@ -70,9 +70,15 @@ def _send_to_handlers(tx: Transaction, target: Job, command: SendSignal) -> Appl
 def find_step(tx: Transaction, target: Job, name: str) -> Job | Rejection:
     """Return the signal step with this name. `target` is the flow's root or the step itself."""
     assert target.flow is not None
-    for number, info in tx.db.run("graph_step_named", target.flow.number, name):
-        is_addressed = target.level == 1 or target.number == number
-        if is_addressed and graph_rows.decode_info(info).kind is StepKind.SIGNAL and (steps := tx.load_many([number])):
-            return steps[0]
+    rows = tx.db.run("graph_step_named", target.flow.number, name)
+    named = {number: owner for number, info, owner in rows if graph_rows.decode_info(info).kind is StepKind.SIGNAL}
+    steps = tx.load_many([number for number, owner in named.items() if target.number in (number, owner)])
+    if named and not steps:
+        steps = [node for node in subtrees.descendants(tx, target) if node.number in named]
+        # One signal must never approve several steps, such as one for each item of a loop.
+        if len(steps) > 1:
+            return rejections.ambiguous_signal(name, next((step for step in steps if not step.terminal), steps[0]))
+    if steps:
+        return steps[0]
     infos = graph_rows.infos(tx.db, target.flow.number).values()
     return rejections.no_signal_step(target, name, [key for key, info in infos if info.kind is StepKind.SIGNAL])

@@ -101,7 +101,8 @@ class RunStarter:
         for queue in stored.spec.queues:
             if not queue_scope.allowed(queue, scope):
                 return rejections.author_not_authorized(scheduler, queue)
-        return rendering.render(self._tx, stored, target, run)
+        nodes = rendering.render(self._tx, stored, target, run)
+        return nodes if isinstance(nodes, Rejection) else flows.composer(self._tx, scope).prepare(nodes, zone=run.zone)
 
     def _run_pass(self, runs: Sequence[Run], outcomes: dict[int, Outcome]) -> Rejection | None:
         """Start the runs and record their outcomes, or return the rejection of the first replacement that fails."""
