@@ -189,7 +189,7 @@ class FlowHandle(Generic[R]):
 
         Args:
             reason: A message of up to 1 KiB to store with the jobs.
-            force: Skip or stop the compensation of durable handlers.
+            force: Skip or stop clean-up steps and the compensation of durable handlers.
 
         Returns:
             The number of jobs cancelled or asked to stop. It can be too low if the request had to be retried.

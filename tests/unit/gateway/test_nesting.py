@@ -10,7 +10,7 @@ from anvilmq_broker.domain import nesting
 from anvilmq_broker.domain.flows import parameters, substitution
 from anvilmq_broker.domain.nesting import MAX_DEPTH
 from anvilmq_broker.gateway import validate
-from anvilmq_broker.gateway.convert import schedulers
+from anvilmq_broker.gateway.convert import graphs, schedulers
 from anvilmq_broker.gateway.errors import Rejected
 from anvilmq_proto.v1.scheduler_service_pb2 import FlowTarget
 

@@ -37,7 +37,12 @@ def spare(jobs: Sequence[Job], parents: Mapping[int, int], target: int) -> tuple
         # A caller does not wait for the graph that it called.
         if not job.terminal and not job.called and (job.number in spared or (job.is_jobless and job.number in waiting)):
             waiting.add(parents.get(job.number, 0))
-    return spared, {job.number for job in jobs if job.is_jobless and job.number in waiting} - spared
+    waiting &= {job.number for job in jobs if job.is_jobless}
+    for job in jobs:
+        # Clean-up must not start while the items or steps of a node before it are still stopping.
+        if job.is_jobless and job.pending > 1 and not job.called and parents.get(job.number) in waiting:
+            waiting.add(job.number)
+    return spared, waiting - spared
 
 
 def stop(

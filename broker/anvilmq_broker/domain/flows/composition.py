@@ -29,7 +29,8 @@ class _Extent(NamedTuple):
 
 
 class _Refused(Exception):
-    """The argument is a Rejection."""
+    def __init__(self, rejection: Rejection) -> None:
+        self.rejection = rejection
 
 
 class Composer:
@@ -59,10 +60,8 @@ class Composer:
                 count += extent.nodes
                 _refuse_if(flow.check_growth(count, level + extent.levels, self._bounds))
             except _Refused as error:
-                field = f"{flow.path(nodes, index, prefix)}.template"
-                return replace(
-                    error.args[0], message=f"{field}: in step {node.key!r}, {error.args[0].message}", field=field
-                )
+                field, rejection = f"{flow.path(nodes, index, prefix)}.template", error.rejection
+                return replace(rejection, message=f"{field}: in step {node.key!r}, {rejection.message}", field=field)
             if not storing:
                 prepared[index] = replace(
                     node, step=replace(node.step, template=replace(call, allowed=self._allowed, zone=zone))
@@ -76,8 +75,7 @@ class Composer:
         try:
             return self._visit(node, ())[0]
         except _Refused as error:
-            rejection: Rejection = error.args[0]
-            return rejection
+            return error.rejection
 
     def _visit(self, node: NewNode, callers: tuple[str, ...]) -> tuple[TemplateSpec, _Extent]:
         assert node.step is not None

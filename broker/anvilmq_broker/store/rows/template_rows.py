@@ -24,7 +24,7 @@ def find(db: Database, name: str) -> Template | None:
 def find_spec(db: Database, name: str) -> TemplateSpec | None:
     """Return the specification of the template with this name, if it exists."""
     template = find(db, name)
-    return template and template.spec
+    return template.spec if template else None
 
 
 def to_template(row: Row) -> Template:

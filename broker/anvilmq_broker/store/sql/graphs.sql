@@ -80,11 +80,6 @@ FROM rows CROSS JOIN edges AS e ON e.parent_id = :id CROSS JOIN jobs AS j ON j.i
 -- each: id int
 SELECT r.job_id, r.data, r.content_type FROM rows CROSS JOIN results AS r ON r.job_id = :id;
 
--- name: get_payloads
--- Load the items of loops, or the parameters of templates.
--- each: id int
-SELECT b.job_id, b.data FROM rows CROSS JOIN job_bodies AS b ON b.job_id = :id;
-
 -- name: set_payloads
 -- Replace the payloads of edited jobs, or of steps and items whose references have been resolved.
 -- rows: job_id int, data blob

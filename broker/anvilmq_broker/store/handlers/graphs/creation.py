@@ -51,7 +51,7 @@ def add(
         if flags & UNRESOLVED and not step.depends_on and not step.in_loop and not step.cleanup:
             tx.staged.graph_nodes.add(first + index)
     writer.put_graph(*graph_rows.to_rows(nodes, first, root.number, under.number if under and as_steps else 0))
-    return writer.add_tree(stored, positions, effects, origin, under and under.ref)
+    return writer.add_tree(stored, positions, effects, origin, under.ref if under else None)
 
 
 def _flags(step: Step, *, is_nested: bool) -> int:

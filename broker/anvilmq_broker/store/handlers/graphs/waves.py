@@ -200,7 +200,7 @@ class Wave:
             error = cleanup.outcome(job, failed, self._jobs.get(failed[0].number) if failed else None)[1]
             cause = self._jobs.get(broken[0].number)
             problem = step_rules.describe_failures("clean-up step" if broken[0].cleanup else "step", broken, cause)
-            self._changes.append(cleanup.fail(job, [error, problem], now, cause and cause.ref))
+            self._changes.append(cleanup.fail(job, [error, problem], now, cause.ref if cause else None))
 
         return Task(job, fail, jobs=[outcome.number for outcome in (broken[0], *failed[:1])])
 
