@@ -70,6 +70,7 @@ class Step(Value, frozen=True):
         cleanup_steps: The number of `finally` steps among the node's own steps.
         cleanup_timeout_ms: Their time limit, or 0 for the default.
         in_loop: Whether this is an item of a loop over a template.
+        is_tree: Whether the node has expanded a template that is a tree. The tree's root is then its only step.
     """
 
     kind: StepKind
@@ -88,6 +89,7 @@ class Step(Value, frozen=True):
     cleanup_steps: int = 0
     cleanup_timeout_ms: int = 0
     in_loop: bool = False
+    is_tree: bool = False
 
     @property
     def cleanup_limit_ms(self) -> int:

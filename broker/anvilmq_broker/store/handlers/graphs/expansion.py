@@ -70,10 +70,11 @@ class Expander:
         nodes = self._render(job, node, parameters)
         if not isinstance(nodes, Rejection):
             if (root := nodes[0].step) is None:
-                nodes = [replace(nodes[0], key=step.template.name), *nodes[1:]]
+                top = replace(nodes[0], key=step.template.name, step=Step(StepKind.JOB, template=step.template))
+                nodes, step = [top, *nodes[1:]], replace(step, is_tree=True)
             else:
                 limits = ("timeout_ms", "cleanup_steps", "cleanup_timeout_ms")
-                step = replace(step, **{name: getattr(root, name) for name in limits})
+                step = replace(step, is_tree=False, **{name: getattr(root, name) for name in limits})
                 nodes = [replace(one, parent=-1) for one in nodes[1:]]
             writer.prefetch_receipts([one.job for one in nodes])
             rejection = flows.Validator(tx, writer).check(nodes, "root")

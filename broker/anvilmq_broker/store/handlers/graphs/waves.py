@@ -68,10 +68,7 @@ class Wave:
             and (job.graph_flags & UNRESOLVED or job.pending <= 1 + steps[number].cleanup_steps)
         ]
         step_rows = tx.db.run_each("step_outcomes", owners) if owners else []
-        self._with_steps = {owner for owner, *_ in step_rows}
         loops = [number for number in numbers if steps[number].kind is StepKind.FOR_EACH]
-        # A template that is a tree has one child, which is not a step.
-        loops += [number for number in owners if number not in self._with_steps]
         item_rows = tx.db.run_each("item_outcomes", loops) if loops else []
         self._dependencies = graph_rows.outcomes(
             tx.db.run_each("dependency_outcomes", dependents) if dependents else []
@@ -175,12 +172,11 @@ class Wave:
             return Task(job, lambda _: self._begin_cleanup(job, step))
         if job.is_stopping or cleanup.failed_cleanups(job, children):
             return self._plan_stop(job)
-        is_tree = job.number not in self._with_steps
-        if failed := step_rules.root_causes(children or [Outcome(0, job.name)]):
+        if failed := step_rules.root_causes(children):
             return Task(
-                job, lambda _: self._fail_by(job, "job" if is_tree else "step", failed), jobs=[failed[0].number]
+                job, lambda _: self._fail_by(job, "step", failed), jobs=[failed[0].number]
             )
-        if is_tree:
+        if step.is_tree:
             return Task(job, lambda sources: self._complete(job, *sources[children[0].name].stored), children)
         last = step_rules.select_results(
             [one for one in children if one.completed and not one.cleanup and one.number not in self._followed]

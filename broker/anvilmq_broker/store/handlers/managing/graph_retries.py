@@ -83,6 +83,8 @@ class StoredGraph:
         restarted = _reachable(path, self._dependents) | {number for number in chosen if self._keeps_old_result(number)}
         if restart:
             restarted |= named | {number for number in path if self._parents.get(number) in roots}
+        # Only its template can recreate the children of a tree's root.
+        restarted |= {self._parents[number] for number in restarted & self.jobs.keys() if self._is_tree_root(number)}
         removed = self._descendants(restarted)
         reopened = {number for number in path if self.jobs[number].terminal}
         numbers = ((chosen | reopened | restarted) & self.jobs.keys()) - {job.number for job in removed}
@@ -149,6 +151,9 @@ class StoredGraph:
 
     def _kind(self, number: int) -> StepKind:
         return self._infos[number].kind if number in self._infos else StepKind.JOB
+
+    def _is_tree_root(self, number: int) -> bool:
+        return number in self._infos and self._kind(number) is StepKind.JOB and bool(self._infos[number].template)
 
     def _gate(self, job: Job) -> Gate:
         return Gate(*self._infos[job.number].gate) if job.number in self._infos else job.gate or Gate()
