@@ -53,6 +53,7 @@ nav:
       - howto/groups.md
       - howto/queues.md
       - howto/deduplication.md
+      - howto/pipelines.md
       - howto/durable-handlers.md
       - howto/approvals.md
       - howto/manage-jobs.md

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.flows import conditions, graph
-from anvilmq_broker.domain.messages.attempts import ErrorInfo
 from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.attempts import ErrorInfo
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.flows import AddFlows, CancelFlow, GetFlow, NewNode, RetryFlow
 from anvilmq_broker.domain.messages.jobs import RetryJob

@@ -1,11 +1,20 @@
 """FlowTemplates with clean-up steps, nested templates and warnings."""
 
+import pytest
+
+from anvilmq.admin import Admin
 from anvilmq_broker.domain.flows import conditions as broker_conditions
 from anvilmq_operator import conditions
-from tests.unit.operator_.test_runs import COMPLETE, RUN, apply, make_graph, make_run, poll, work
+from tests.unit.operator_.test_runs import COMPLETE, RUN, apply, make_graph, make_run, poll, resync, work
 
 JOB = {"queue": "reports", "name": "load"}
 TEMPLATE = ("FlowTemplate", "import")
+
+
+@pytest.fixture(autouse=True)
+async def admin(harness):
+    await harness.broker_ready()
+    return Admin(harness.link._loopback)
 
 
 def graph(steps, name="import", **spec):
@@ -24,7 +33,7 @@ async def test_a_template_waits_for_the_template_that_it_runs(harness, admin):
     assert ready["reason"] == "TemplateNotReady"
     assert ready["message"].startswith("spec.steps[0].template: in step 'a', flow template 'inner' not found")
     await apply(harness, "FlowTemplate", graph([{"name": "b", "job": JOB}], "inner"))
-    await harness.resync()
+    await resync(harness)
     assert harness.reason(*TEMPLATE) == "Applied"
     await apply(harness, "FlowRun", make_run())
     await work(admin, COMPLETE)

@@ -140,7 +140,7 @@ def test_a_template_can_be_linted_rendered_and_applied_from_its_own_output(shell
         ("in: [true]", "notIn: [[]]", "steps[3].when.notIn: in step 'approve'"),
         ("name: alert\n", "name: a.b\n", "steps[4].name: in step 'a.b'"),
         ("name: alert}", "name: alert, headers: {A: c}}", "steps[4].job.headers"),
-        ("$(item)", "$(itme)", "'$(steps.NAME.result.FIELD)', '$(item)' or '$(item.FIELD)'"),
+        ("$(item)", "$(itme)", "'$(item)', '$(item.FIELD)', '$(flow.state)'"),
         ("$(params.region)", "$(params.regoin)", "use one of params.region, run.date"),
         (
             "{value: $(steps.convert.result.0), in: [true]}",

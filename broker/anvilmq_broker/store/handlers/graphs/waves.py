@@ -173,9 +173,7 @@ class Wave:
         if job.is_stopping or cleanup.failed_cleanups(job, children):
             return self._plan_stop(job)
         if failed := step_rules.root_causes(children):
-            return Task(
-                job, lambda _: self._fail_by(job, "step", failed), jobs=[failed[0].number]
-            )
+            return Task(job, lambda _: self._fail_by(job, "step", failed), jobs=[failed[0].number])
         if step.is_tree:
             return Task(job, lambda sources: self._complete(job, *sources[children[0].name].stored), children)
         last = step_rules.select_results(

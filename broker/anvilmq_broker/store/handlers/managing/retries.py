@@ -66,8 +66,9 @@ def _retry_step(tx: Transaction, job: Job, command: RetryJob) -> Applied:
     if not count:
         return Applied(rejections.job_state(job, "flows in which a step failed; retry one of its steps instead"), [])
     effects += progress.advance(tx)
-    (retried,) = tx.load_many([job.number])
-    return Applied(RetriedJob(retried.state, later_steps), effects)
+    # Restarting the root of a nested tree replaces its job.
+    state = next((retried.state for retried in tx.load_many([job.number])), State.WAITING_CHILDREN)
+    return Applied(RetriedJob(state, later_steps), effects)
 
 
 def retry_in_graph(tx: Transaction, reset: Reset | Rejection, **options: bool) -> tuple[int, list[Effect]] | Rejection:
