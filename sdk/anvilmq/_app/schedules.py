@@ -57,7 +57,11 @@ class ScheduleCalls(AppConnection):
             # The scheduler is checked with a plain job in the flow's queue, because a step has more options.
             queue = next((spec.wire.queue for spec in flow_plans.plan(flow).specs), "default")
             job = types_pb2.JobSpec(queue=queue, name=flow.name)
-            plain = Spec(self.ref(queue, flow.name), EncodedJob(job.SerializeToString(), b""), 0)
+            plain = Spec(
+                self._ref_of(types_pb2.Job(queue=queue, name=flow.name, jobless=True)),
+                EncodedJob(job.SerializeToString(), b""),
+                0,
+            )
             return self.client.run(schedules.upsert, name, plain, options, flow_plans.to_root(flow))
         root = flow_plans.to_root(flow) if isinstance(flow, Spec) and flow.children else None
         return self.client.run(schedules.upsert, name, flow, options, root)
