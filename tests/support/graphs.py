@@ -112,7 +112,7 @@ class RunningGraph:
 
     def records(self) -> dict[str, JobRecord]:
         tree: FlowTree = self.store.query(GetFlow(self.ref, depth=100, max_children=1_000)).root
-        records, level = {}, {"": tree}
+        records, level = dict[str, JobRecord](), {"": tree}
         while level:
             records |= {path: node.job for path, node in level.items()}
             level = {

@@ -7,6 +7,8 @@ import pytest
 from anvilmq_proto.v1 import flow_service_pb2, types_pb2
 from tests.e2e.kubernetes import pools
 from tests.e2e.kubernetes.resources import resource
+from tests.e2e.kubernetes.test_plugin import anvilmq
+from tests.e2e.kubernetes.waiting import wait_until
 
 pytestmark = pytest.mark.deployed
 
