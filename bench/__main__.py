@@ -24,6 +24,7 @@ _BENCHMARKS = [
     "brokers",
     "backlog",
     "flows",
+    "graphs",
     "workflows",
     "calls",
     "bulk_retry",

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from anvilmq_broker.domain.flows import graph
-from anvilmq_broker.domain.messages.approvals import DecideApproval, ListApprovals
 from anvilmq_broker.domain.flows.parameters import Parameter
+from anvilmq_broker.domain.messages.approvals import DecideApproval, ListApprovals
 from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.common import JobRef

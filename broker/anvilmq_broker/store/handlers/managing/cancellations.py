@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.flows import cleanup, graph
 from anvilmq_broker.domain.jobs import lifecycle
-from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.jobs.job import CLEANING, CLEANUP, Job
+from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import CancelFlow, CancelledFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, CancelledJob
@@ -18,8 +18,7 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.common import saving, subtrees
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.protocol import Applied, Effect
-from anvilmq_broker.store.rows import approval_rows
-from anvilmq_broker.store.rows import graph_rows
+from anvilmq_broker.store.rows import approval_rows, graph_rows
 from anvilmq_broker.store.transaction import Transaction
 
 
