@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { chain, Graph, item, parallel, param, templateRun, UnrecoverableError } from "@anvilmq/client";
+import { chain, flowOutcome, Graph, item, parallel, param, templateRun, UnrecoverableError } from "@anvilmq/client";
 import { setup, until } from "./support";
 
 test("a graph passes results, loops, waits for approval and can be retried", async (t) => {
@@ -126,4 +126,69 @@ test("a graph is stored, started and scheduled, and its text stays literal", asy
     reason: "NAME_CONFLICT",
   });
   assert.equal(await flows.removeTemplateScheduler(queueName), false);
+});
+
+test("clean-up reads the outcome after a deadline, and a forced cancellation skips it", async (t) => {
+  const { queueName, flows, work } = setup(t);
+  const reports: unknown[] = [];
+  work(async (job) => reports.push(job.data));
+  const build = (timeout: number) => {
+    const graph = new Graph("stuck", { timeout, finallyTimeout: 60_000 });
+    const approve = graph.signal("approve");
+    graph.step("report", {
+      queueName,
+      finally: true,
+      data: [flowOutcome.state, approve.state, approve.result.orNull()],
+    });
+    return flows.addGraph(graph);
+  };
+  const forced = await build(3_600_000);
+  await forced.cancel("now", { force: true });
+  await assert.rejects(forced.waitUntilFinished(), { reason: "JOB_CANCELLED" });
+  await assert.rejects((await build(50)).waitUntilFinished(), { reason: "JOB_FAILED" });
+  assert.deepEqual(reports, [["failed", "cancelled", null]]);
+});
+
+test("a loop over a template tolerates a rejected item, and a processor can call a graph or a template", async (t) => {
+  const { queueName, flows, work } = setup(t);
+  const called = new Graph("called");
+  called.step("echo", { queueName, data: "inner" });
+  work(async (job) => {
+    if (job.name !== "caller") return job.data;
+    return [await job.call("graph", called), await job.call("template", { template: `${queueName}-plain` })];
+  });
+  const region = new Graph("region");
+  region.step("deploy", { queueName, data: param("name"), dependsOn: [region.signal("approve")] });
+  await flows.storeTemplate(queueName, region, { params: { name: String } });
+  await flows.storeTemplate(`${queueName}-plain`, called);
+
+  const graph = new Graph("rollout");
+  const forEach = [{ name: "eu" }, { name: "us" }];
+  const each = graph.template("each", {
+    template: queueName,
+    forEach,
+    params: { name: item.at("name") },
+    maxFailures: 1,
+  });
+  const data = [each.result, each.items.at(1, "state"), each.error, each.result.at("missing").orNull()];
+  graph.step("summary", { queueName, data });
+  graph.step("caller", { queueName });
+  const run = await flows.addGraph(graph);
+  await until(async () => (await flows.getApprovals({ flowId: run.id })).length === 2);
+  const approvals = await flows.getApprovals({ flowId: run.id });
+  assert.deepEqual(approvals.map(({ step, nextSteps }) => [step, nextSteps.deploy]).sort(), [
+    ["each.0.approve", "eu"],
+    ["each.1.approve", "us"],
+  ]);
+  await run.approve("each.0.approve");
+  await run.reject("each.1.approve");
+  assert.deepEqual(await run.waitUntilFinished(), {
+    summary: [[{ deploy: "eu" }], "failed", null, null],
+    caller: [{ echo: "inner" }, { echo: "inner" }],
+  });
+
+  const onlyTemplates = new Graph();
+  onlyTemplates.template("plain", { template: `${queueName}-plain` });
+  assert.deepEqual(await (await flows.addGraph(onlyTemplates)).waitUntilFinished(), { plain: { echo: "inner" } });
+  assert.throws(() => each.state.orNull(), /always has a value/);
 });

@@ -3,15 +3,16 @@
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from anvilmq_broker.domain import filters
 from anvilmq_broker.domain.messages.approvals import DecideApproval, Decided, Decision, ListApprovals
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
-from anvilmq_broker.domain.messages.flows import CancelFlow, GetFlow, GetFlows, ListFlows, RetryFlow
+from anvilmq_broker.domain.messages.flows import CancelFlow, GetFlow, GetFlows, ListFlows, MergeFlow, RetryFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, RetryJob
 from anvilmq_broker.domain.state import State
 from tests.support import bundles
-from tests.support.graphs import add_graph, step
+from tests.support.graphs import add_graph, compiled_nodes, step, store_template
 from tests.support.rules import rule
 
 pytestmark = [pytest.mark.usefixtures("consistent_store"), rule("9.7")]
@@ -162,3 +163,26 @@ def test_a_loop_counts_the_items_that_the_tree_omits(store):
     graph.fail("each")
     (loop,) = store.query(GetFlow(graph.ref, depth=2)).root.children
     assert loop.item_counts == dict.fromkeys([State.COMPLETED, State.FAILED, State.WAITING, State.WAITING_CHILDREN], 1)
+
+
+def test_a_nested_approval_has_a_path_and_an_item(store):
+    store_template(store, "region", step("approve", signal=0), step("deploy", "approve"))
+    graph = add_graph(store, step("each", template="region", for_each=["eu", "us"]))
+    listed = store.query(ListApprovals()).approvals
+    assert [(one.path, one.item) for one in listed] == [("each.1.approve", '"us"'), ("each.0.approve", '"eu"')]
+    for path in ("approve", "each.2.approve", "each.0.deploy"):
+        assert store.send(DecideApproval(graph.ref, path, True)).field == "step"
+    assert store.send(DecideApproval(graph.ref, "each.0.approve", True)).decision.approved
+    assert store.query(ListFlows(awaiting_approval=True)).jobs[0].waiting_approvals == 1
+
+
+def test_an_approval_in_a_called_graph_belongs_to_that_graphs_queue(store):
+    graph = add_graph(store, step("caller"), labels={"private": "note"})
+    root, *steps = compiled_nodes(step("approve", signal=0), step("pay", "approve", job={"queue": "bank"}))
+    lease = bundles.lease(graph.start("caller"))
+    store.send(MergeFlow([replace(root, key="payment"), *steps], lease=lease, call=True))
+    (approval,) = store.query(ListApprovals(allowed=["bank"])).approvals
+    assert (approval.path, approval.root.labels) == ("caller.payment.approve", {})
+    for command in (DecideApproval(graph.ref, approval.path, False), SendSignal(graph.ref, "approve", b"1")):
+        assert store.send(replace(command, allowed=[bundles.QUEUE])).reason == "SCOPE_MISSING"
+    assert store.send(DecideApproval(graph.ref, approval.path, True)).decision.approved

@@ -48,8 +48,36 @@ async def test_waiting_approvals_are_listed_and_a_rejection_is_recorded(site):
     await site.http.post(action(form, "rejection", "save"), data={"value": "not JSON", "reason": "<b>too risky"})
     page = await site.http.get(f"/flows/{flow_id}")
     assert "&lt;b&gt;too risky" in page.text
-    assert re.search(r"approve ← convert Rejected( by \w+)? now", text_of(page))
+    assert re.search(r"approve ← convert Rejected( by \w+)? (now|\w+ ago)", text_of(page))
     assert "Nothing is waiting for approval" in await site.read("/approvals")
+
+
+async def test_a_loop_counts_its_items_and_names_them_by_value(site):
+    page = await site.http.get(f"/flows/{await site.add_failed_loop(10)}")
+    assert ("6 completed, 4 failed" in text_of(page), text_of(page).count("albums/2030/")) == (True, 4)
+    items = await site.read(re.search(r'href="(/flows/\w+)">resize', page.text)[1])
+    assert ("[9] albums/2030/0009.jpg Completed" in items, items.count("albums/2030/")) == (True, 10)
+
+
+async def test_nested_steps_are_listed_and_clean_up_can_be_stopped(site):
+    flow_id = await site.add_rollout()
+    page = await site.http.get(f"/flows/{flow_id}")
+    assert all(
+        part in text_of(page)
+        for part in (f"{flow_id} Times out in", "staging Template region", "[0] eu-west", "unlock Clean-up")
+    )
+    assert "regions.0.approve eu-west" in await site.read("/approvals")
+    form = text_of(await post(site, action(page, "approval", "edit")))
+    assert all(part in form for part in ("Item eu-west", "old-cache", "1.4.2"))
+
+    await confirm(site, await post(site, action(page, "cancel-flow")))
+    page = await site.http.get(f"/flows/{flow_id}")
+    assert ("Cleaning up" in text_of(page), "Clean-up times out in" in text_of(page)) == (True, True)
+    await confirm(site, await post(site, action(page, "stop-flow")))
+    assert (f"rollout Cancelled {flow_id}" in await site.read(f"/flows/{flow_id}"), await site.claim("deploys")) == (
+        True,
+        [],
+    )
 
 
 async def test_the_earlier_approval_route_still_works(site):

@@ -22,6 +22,7 @@ class DecideApproval(msgspec.Struct, frozen=True, array_like=True, tag=660):
 
     Attributes:
         ref: The flow or the step.
+        step: The step's name or path. It can be empty if `ref` is the step.
         if_started_at_ms: Unless it is 0, the step must have been waiting since this time.
     """
 
@@ -32,6 +33,7 @@ class DecideApproval(msgspec.Struct, frozen=True, array_like=True, tag=660):
     reason: str = "rejected"
     token_name: str = ""
     if_started_at_ms: int = 0
+    allowed: list[str] | None = None
 
 
 class Decided(msgspec.Struct, frozen=True, array_like=True, tag=661):
@@ -66,10 +68,15 @@ class StepData(Value, frozen=True):
 
 
 class Approval(Value, frozen=True):
-    """A waiting step and its flow's root, with the results of its dependencies and the payloads of its dependents."""
+    """A waiting step and its flow's root, with the results of its dependencies and the payloads of its dependents.
+
+    `path` leads from the root to the step, and `item` is the value of the innermost item of a loop on that path.
+    """
 
     step: JobRecord
     root: JobRecord
+    path: str
+    item: str = ""
     inputs: list[StepData] = []
     next_steps: list[StepData] = []
     truncated: bool = False

@@ -46,7 +46,9 @@ async def decide_approval(context: Context, call: Call, request: pb.DecideApprov
     started_at_ms = validate.instant(request.if_started_at_ms, "if_started_at_ms")
     ref = await find_ref(context, call, request.job_id)
     approved = verdict == "approve_json"
-    command = DecideApproval(ref, step, approved, value.encode(), reason, call.caller.token_name, started_at_ms)
+    command = DecideApproval(
+        ref, step, approved, value.encode(), reason, call.caller.token_name, started_at_ms, call.allowed
+    )
     result = await context.submit(command, Decided, call.source)
     return pb.DecideApprovalResponse(decision=decision_message(result.decision), existing=result.existing)
 
@@ -55,7 +57,8 @@ def _approval_message(approval: Approval) -> pb.Approval:
     step, root = approval.step, approval.root
     return pb.Approval(
         job_id=format_job_id(JobRef(step.number, step.created_ms)),
-        step=step.node.key if step.node else step.name,
+        step=approval.path,
+        item_json=approval.item,
         queue=step.queue,
         flow_id=format_job_id(JobRef(root.number, root.created_ms)),
         flow_name=root.name,

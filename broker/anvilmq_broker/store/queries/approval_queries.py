@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache as cache_results
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import filters, rejections
@@ -18,7 +20,7 @@ from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
-from anvilmq_broker.store.queries import records
+from anvilmq_broker.store.queries import graph_queries, records
 from anvilmq_broker.store.rows import approval_rows, graph_rows
 from anvilmq_broker.store.schema import MAX_JOB_NUMBER
 
@@ -42,13 +44,19 @@ def list_approvals(cache: Cache, db: Database, query: ListApprovals) -> Approval
         first = (job.flow.number, job.number)
         last = (job.flow.number, MAX_JOB_NUMBER if job.level == 1 else job.number + 1)
     positions, cursor = _select(cache, db, query, first, query.after or last)
-    numbers = sorted({number for position in positions for number in position})
-    jobs = {job.number: job for job in records.summaries(cache, db, numbers)}
+    jobs = _with_ancestors(cache, db, {number for position in positions for number in position})
+    items = cache_results(lambda loop: graph_rows.items(db, [loop])[loop])
     approvals, size = list[Approval](), 0
     for index, (flow, step) in enumerate(positions):
         if size > _PAGE_BYTES:
             return ApprovalPage(approvals, positions[index - 1])
-        approval = Approval(jobs[step], jobs[flow])
+        # A graph that a handler called can belong to another queue than the root.
+        root = (
+            jobs[flow]
+            if queue_scope.allowed(jobs[flow].queue, query.allowed)
+            else replace(jobs[flow], name="flow", labels={})
+        )
+        approval = Approval(jobs[step], root, *_locate(jobs, step, items))
         approvals.append(_with_data(cache, db, approval, query.allowed) if query.include_data else approval)
         size += sum(len(other.data or b"") for other in (*approvals[-1].inputs, *approvals[-1].next_steps))
     return ApprovalPage(approvals, cursor)
@@ -64,7 +72,7 @@ def waiting_roots(db: Database, before: int) -> Iterator[Row]:
 
 def with_counts(db: Database, roots: list[JobRecord]) -> list[JobRecord]:
     """Return the roots of flows, each with its number of waiting approvals."""
-    graphs = [root.number for root in roots if root.jobless and not root.finished_at_ms]
+    graphs = [root.number for root in roots if not root.finished_at_ms]
     rows = db.run_each("flow_approvals", graphs) if graphs else []
     counts = Counter(flow for flow, info in rows if approval_rows.is_approval(info))
     return [replace(root, waiting_approvals=counts[root.number]) if root.number in counts else root for root in roots]
@@ -91,6 +99,26 @@ def _select(
         if len(rows) < _ROWS:
             return page, None
     return page, position
+
+
+def _with_ancestors(cache: Cache, db: Database, numbers: set[int]) -> dict[int, JobRecord]:
+    jobs: dict[int, JobRecord] = {}
+    while numbers:
+        level = records.summaries(cache, db, sorted(numbers))
+        jobs |= {job.number: job for job in level}
+        numbers = {parent.number for job in level if job.node for parent in job.node.parents} - jobs.keys()
+    return jobs
+
+
+def _locate(jobs: dict[int, JobRecord], number: int, items: Callable[[int], Sequence[msgspec.Raw]]) -> tuple[str, str]:
+    """Return the path of a step, and the start of the innermost item on that path."""
+    keys, item = list[str](), b""
+    while (node := jobs[number].node) and node.parents:
+        keys.append(node.key)
+        number = node.parents[0].number
+        if not item and node.key.isdecimal() and len(keys) > 1 and int(node.key) < len(items(number)):
+            item = bytes(items(number)[int(node.key)])[: graph_queries.ITEM_BYTES]
+    return ".".join(reversed(keys)), item.decode(errors="ignore")
 
 
 def _with_data(cache: Cache, db: Database, approval: Approval, allowed: list[str] | None) -> Approval:

@@ -17,7 +17,7 @@ from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import graph_rows
 
 _MAX_NAMES: Final = 10
-_ITEM_BYTES: Final = 200
+ITEM_BYTES: Final = 200
 
 
 def explain(db: Database, job: Job) -> Wait | None:
@@ -56,7 +56,7 @@ def with_items(db: Database, tree: FlowTree) -> FlowTree:
     if children and tree.step and tree.step.kind is StepKind.FOR_EACH:
         values = dict(enumerate(graph_rows.items(db, [tree.job.number])[tree.job.number]))
         keys = (int(child.job.node.key) if child.job.node else -1 for child in children)
-        previews = (bytes(values.get(key, b""))[:_ITEM_BYTES] for key in keys)
+        previews = (bytes(values.get(key, b""))[:ITEM_BYTES] for key in keys)
         children = [
             replace(child, item=text.decode(errors="ignore")) for child, text in zip(children, previews, strict=True)
         ]

@@ -1,6 +1,6 @@
 import { status } from "@grpc/grpc-js";
 import { AnvilError } from "../common/errors";
-import { decodePayload, encodePayload, type Untyped } from "../common/payloads";
+import { decodePayload, encodePayload, toJson, type Untyped } from "../common/payloads";
 import { boolean, shape, text } from "../common/validation";
 import type { Job } from "../jobs/job";
 import { readChildren } from "../queries/lookup";
@@ -47,9 +47,15 @@ export class GraphRun<Result = Untyped> {
     }) as Result;
   }
 
-  /** Completes a signal step, with `value` as its result. The signal is kept if the step has not started yet. */
+  /**
+   * Completes a signal step, with `value` as its result. The signal is kept if the step has not started yet.
+   * Name a nested step by its path, such as "regions.2.approve".
+   */
   async approve(step: string, value: unknown = true): Promise<void> {
-    await this.#connection.call("SignalJob", { jobId: this.id, name: step, value: encodePayload(value, "value") });
+    text(step, "step");
+    if (step.includes(".") && (await this.#connection.supports("approvals")))
+      await decide(this.#connection, { jobId: this.id, step, approveJson: toJson(value, "value") });
+    else await this.#connection.call("SignalJob", { jobId: this.id, name: step, value: encodePayload(value, "value") });
   }
 
   /** Cancels a signal step. Unless it is optional, the steps that need it are skipped and the flow fails. */

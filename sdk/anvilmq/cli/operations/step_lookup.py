@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from anvilmq.cli import exits
@@ -65,7 +66,15 @@ def describe_retry(name: str, state: int) -> str:
 
 
 def _steps(root: FlowTree) -> list[flow_steps.FlowStep]:
-    if not flow_steps.is_graph(root):
+    steps = list(_descendants(root, ()))
+    if not flow_steps.is_graph(root) and not any(step.node.step.kind for step in steps):
         message = "error: the flow is a tree and has no steps; use `anvilmq job signal` or `anvilmq job retry`"
         raise exits.CommandExit(exits.CONFLICT, message)
-    return list(flow_steps.outline(root, fold=False))
+    return steps
+
+
+def _descendants(node: FlowTree, parents: tuple[str, ...]) -> Iterator[flow_steps.FlowStep]:
+    """Yield the children and then their descendants, including the steps of graphs that handlers called."""
+    yield from (flow_steps.FlowStep(child.job.node_key, child, (), parents=parents) for child in node.children)
+    for child in node.children:
+        yield from _descendants(child, (*parents, child.job.node_key))

@@ -107,6 +107,31 @@ def test_an_approver_finds_inspects_and_decides_an_approval(shell, broker, flow_
     assert re.search(r"cancelled .* rejected at \d{4}-.*Z$", row)
 
 
+def test_nested_steps_are_drawn_and_decided_by_their_paths(shell):
+    region = "{name: region, steps: [{name: approve, signal: {}}, {name: apply, dependsOn: [approve], job: {queue: q, name: a}}]}"
+    assert shell.run("flow template apply -", stdin=region).code == 0
+    rollout = """
+    timeoutSeconds: 600
+    steps: [{name: each, forEach: [eu, {zone: 2}], maxFailures: 1, template: {name: region}}]
+    finally: [{name: unlock, job: {queue: q, name: unlock}}]
+    """
+    flow_id = shell.run("flow add -", stdin=rollout).out.strip()
+    assert [line.split()[2:4] for line in shell.run("flow approvals").lines[2:]] == [["each.0.approve", "(eu)"]]
+    assert "each.0.approve, each.1.approve" in shell.run("flow approve", flow_id).err
+    assert shell.run("flow reject", flow_id, "each.1.approve").code == 0
+    title, _, *rows = shell.run("flow steps", flow_id).lines
+    assert title == f"flow awaiting_approval 1ms {flow_id} times out in 10m"
+    assert rows[0].endswith("template region, 1 failed, 1 unfinished")
+    assert [re.split(" [0-9·]", row)[0] for row in rows[1:]] == [
+        '[1] {"zone":2} failed', "approve cancelled", "apply ← approve skipped",
+        "[0] eu running", "approve awaiting_signal", "apply ← approve pending",
+        "unlock pending",
+    ]  # fmt: skip
+    assert shell.run("flow approve", flow_id).out == "each.0.approve approved\n"
+    shell.run("flow cancel", flow_id)
+    assert shell.run("flow steps", flow_id).lines[0].endswith(f"cleaning_up 1ms {flow_id} clean-up times out in 1h")
+
+
 def test_a_tree_can_be_drawn_in_running_order(shell):
     nodes = "nodes: [{name: r, job: {queue: q, name: album}}, {name: cover, parent: r, job: {queue: q, name: n}}]"
     flow_id = shell.run("flow add -", stdin=nodes).out.strip()

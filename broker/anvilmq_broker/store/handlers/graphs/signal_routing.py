@@ -37,6 +37,9 @@ def send_signal(tx: Transaction, command: SendSignal) -> Applied:
 
 def approve(tx: Transaction, step: Job, command: SendSignal) -> Applied:
     """Send a step its signal, and record who sent it."""
+    # A graph that a handler called can belong to another queue than the job that the request names.
+    if (rejection := queue_scope.check([step], command.allowed)) is not None:
+        return Applied(rejection, [])
     # The signal is stored in any case, so that a step that starts later finds it, and a repeated request is recognized.
     applied = signals.send_to(tx, step, command)
     if not isinstance(applied.outcome, SentSignal) or step.terminal:

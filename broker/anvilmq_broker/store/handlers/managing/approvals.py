@@ -10,6 +10,7 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.approvals import DecideApproval, Decided, Decision
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.jobs import CancelJob
+from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.store.handlers.graphs import signal_routing
 from anvilmq_broker.store.handlers.managing import cancellations
 from anvilmq_broker.store.protocol import Applied
@@ -22,10 +23,19 @@ def decide(tx: Transaction, command: DecideApproval) -> Applied:
     target = tx.load(command.ref)
     if target is None or target.flow is None:
         return Applied(rejections.flow_not_found(command.ref) if target else rejections.job_not_found(command.ref), [])
-    name = command.step or next((own for own, _ in tx.db.run("graph_step_info", target.number)), "")
+    *parents, name = command.step.split(".")
+    for key in parents:
+        children = tx.load_many([row[2] for row in tx.db.run_rows("children_by_key", [(target.number, key)])])
+        if not children:
+            message = f"step: {command.step!r} does not exist, or the loop or template that contains it has not started"
+            return Applied(Rejection("INVALID_FIELD", message, "step"), [])
+        (target,) = children
+    name = name or next((own for own, _ in tx.db.run("graph_step_info", target.number)), "")
     step = signal_routing.find_step(tx, target, name)
     if isinstance(step, Rejection):
         return Applied(Rejection(step.reason, step.message.replace("name:", "step:", 1), "step"), [])
+    if (rejection := queue_scope.check([step], command.allowed)) is not None:
+        return Applied(rejection, [])
     earlier = approval_rows.decisions(tx.db, [step.number]).get(step.number)
     if (problem := _conflict(step, earlier, command)) is not None:
         return Applied(rejections.approval_conflict(step, name, problem), [])
