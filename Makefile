@@ -74,15 +74,15 @@ e2e-celery: $(STAMP) ## Run the same scenarios on Celery with Redis and on Anvil
 	@UV=$(BIN)/uv scripts/test-celery.sh $(ARGS)
 
 celery-oldest: ## Run e2e-celery on the oldest supported version of Celery
-	@CELERY_VERSION=5.3.0 $(MAKE) e2e-celery
+	@ANVILMQ_TEST_CELERY=5.3.0 $(MAKE) e2e-celery
 
 celery-cluster: $(STAMP) ## Run a Django project's Celery tasks on a WorkerPool that scales from zero
 	@$(UV) pip install --quiet --python-version=3.13 --target build/celery-packages \
 		celery==5.7.0 django-celery-beat==2.9.0 django-celery-results==2.6.0 sentry-sdk
 	@$(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/long_celery.py $(ARGS)"
 
-kill-celery: ## Check Celery's tasks across 60 kills of the broker and the worker (e2e-celery uses 4)
-	@ANVILMQ_TEST_KILLS=60 $(MAKE) e2e-celery ARGS="-rP -k test_kills $(ARGS)"
+kill-celery: ## Check Celery's tasks across long outages and 60 kills of the broker and the worker (e2e-celery uses 2)
+	@ANVILMQ_TEST_KILLS=$${ANVILMQ_TEST_KILLS:-60} $(MAKE) e2e-celery ARGS="-rP -o 'python_files=test_kills.py long_outages.py' $(ARGS)"
 
 e2e-disk: $(STAMP) ## Test power cuts and I/O errors, and run a short soak (needs a C compiler)
 	@$(PYTEST) tests/e2e/disk $(ARGS)

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Runs tests/e2e/celery in its own environment, because Celery and its Django apps need older versions of some packages
-# than requirements.lock has. CELERY_VERSION selects the version of Celery, and arguments are passed to pytest.
+# than requirements.lock has. ANVILMQ_TEST_CELERY selects the version of Celery, and arguments are passed to pytest.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 uv=${UV:-uv}
-version=${CELERY_VERSION:-5.7.0}
+version=${ANVILMQ_TEST_CELERY:-5.7.0}
 export VIRTUAL_ENV=$PWD/build/celery-$version
 
 "$uv" venv --quiet --allow-existing --python .venv/bin/python "$VIRTUAL_ENV"

@@ -9,6 +9,8 @@ import sys
 import time
 from pathlib import Path
 
+from celery.backends.database.session import SessionManager
+
 from anvilmq import Anvil
 from tests.e2e.celery import tasks
 from tests.support import redis_server
@@ -48,7 +50,9 @@ class System(contextlib.ExitStack):
             self.settings = {"broker_url": f"anvilmq://{self.broker.url}", "result_backend": backend}
         self.settings |= settings
         self.app = self.enter_context(tasks.create_app(self.settings))
-        assert self.app.AsyncResult("create-the-tables").state == "PENDING"
+        if self.settings["result_backend"].startswith("db+"):
+            # Workers would otherwise race to create the tables.
+            self.app.backend.ResultSession(SessionManager()).close()
 
     def _environment(self, settings):
         return os.environ | {"SHOP_SETTINGS": json.dumps(self.settings | settings)} | self.environment

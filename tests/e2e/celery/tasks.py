@@ -146,7 +146,7 @@ def hold_and_retry(self, journal):
     raise self.retry(countdown=0.1)
 
 
-@shared_task(name="tidy", soft_time_limit=0.3)
+@shared_task(name="tidy", soft_time_limit=0.5)
 def tidy():
     try:
         time.sleep(60)

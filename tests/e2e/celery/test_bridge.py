@@ -1,4 +1,4 @@
-"""What Celery applications gain from AnvilMQ, and how they are told of what it lacks."""
+"""Features that only AnvilMQ has, and errors for the features that it lacks."""
 
 import urllib.request
 
@@ -113,7 +113,8 @@ def test_a_job_that_the_broker_fails_reaches_the_backend_and_its_callback(system
     assert wait_for(lambda: notes(f"{journal}.errors")) == ["WorkerLostError"]
 
 
-def test_a_rejected_or_unaccepted_task_does_not_stay_pending():
+def test_a_task_that_exits_or_is_rejected_does_not_stay_pending(journal):
+    assert isinstance(get(tasks.crash.delay(journal, "exit")), exceptions.WorkerLostError)
     assert isinstance(get(tasks.reject.delay()), exceptions.Reject)
     assert "Refusing to deserialize" in str(get(add.apply_async((1, 2), serializer="yaml")))
 

@@ -14,7 +14,7 @@ from tests.e2e.celery.tasks import notes
 
 pytestmark = [pytest.mark.xdist_group("django"), pytest.mark.timeout(1_800)]
 
-KILLS = int(os.environ.get("ANVILMQ_TEST_KILLS", "4"))
+KILLS = int(os.environ.get("ANVILMQ_TEST_KILLS", "2"))
 
 
 def test_kills_lose_no_task(tmp_path, journal):

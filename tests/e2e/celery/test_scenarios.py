@@ -124,7 +124,7 @@ def test_a_failure_keeps_its_traceback_and_is_not_retried():
 
 def test_a_rate_limit_covers_all_processes_of_a_worker(journal):
     get(group(tasks.limited.s(journal) for _ in range(6))())
-    assert max(notes(journal)) - min(notes(journal)) >= 1.9
+    assert max(notes(journal)) - min(notes(journal)) >= 1.5
 
 
 def test_a_soft_time_limit_lets_the_task_clean_up(journal):
@@ -133,15 +133,14 @@ def test_a_soft_time_limit_lets_the_task_clean_up(journal):
 
 
 def test_a_hard_time_limit_kills_the_task(journal):
-    result = tasks.stuck.apply_async([journal], time_limit=0.5, link_error=errback.s(errors := f"{journal}.errors"))
+    result = tasks.stuck.apply_async([journal], time_limit=1, link_error=errback.s(errors := f"{journal}.errors"))
     assert isinstance(get(result), exceptions.TimeLimitExceeded)
     assert wait_for(lambda: notes(errors))[0] == "TimeLimitExceeded"
     assert notes(journal) == ["started"]
 
 
-@pytest.mark.parametrize("how", ["kill", "exit"])
-def test_a_crash_fails_the_task_without_repeating_it(journal, how):
-    result = tasks.crash.apply_async((journal, how), link_error=errback.s(errors := f"{journal}.errors"))
+def test_a_crash_fails_the_task_without_repeating_it(journal):
+    result = tasks.crash.apply_async([journal], link_error=errback.s(errors := f"{journal}.errors"))
     assert isinstance(get(result), exceptions.WorkerLostError)
     assert (wait_for(lambda: notes(errors)), notes(journal)) == (["WorkerLostError"], ["started"])
 

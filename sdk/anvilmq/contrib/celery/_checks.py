@@ -47,7 +47,7 @@ def errors(celery: Any, pool: str) -> Iterator[str]:
     if not _connection.is_anvilmq(celery.conf.broker_read_url):
         yield 'broker_url: must be one AnvilMQ URL, such as "anvilmq://localhost:50051".'
     try:
-        with catch_warnings(action="ignore"):  # Only Celery's refusal to unpickle messages as root matters here.
+        with catch_warnings(action="ignore"):  # Only the check for pickle as root matters here.
             platforms.check_privileges(celery.conf.accept_content)
     except SecurityError as error:
         yield f"accept_content: {' '.join(str(error).split())}"

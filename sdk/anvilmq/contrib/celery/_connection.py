@@ -36,7 +36,7 @@ def _app(url: str | None, *credentials: Any) -> Anvil:
 
 
 def find_celery(url: str) -> Any:
-    """Return the Celery app that publishes to a URL. A transport is not told which app it belongs to."""
+    """Return the Celery app that publishes to a URL. A transport has no reference to its app."""
     current = _state.get_current_app()
     apps = (current, *_state._get_active_apps())  # noqa: SLF001
     return next((app for app in apps if app.configured and app.conf.broker_write_url == url), current)

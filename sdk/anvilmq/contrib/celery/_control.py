@@ -1,4 +1,4 @@
-"""Answers `app.control` and `inspect` calls in the calling process, from what the broker knows."""
+"""Handles `app.control` and `inspect` calls in the calling process, using the broker's records."""
 
 from __future__ import annotations
 

@@ -39,7 +39,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             for queue in self._route(exchange, routing_key):
                 _publishing.publish(anvil, celery, queue, message)
         elif exchange == celery.conf.control_exchange + _MAILBOX:
-            self._answer(serialization.loads(message["body"], message["content-type"], message["content-encoding"]))
+            self._handle_command(
+                serialization.loads(message["body"], message["content-type"], message["content-encoding"])
+            )
         elif exchange != celery.conf.event_exchange and not exchange.endswith(_MAILBOX):
             raise NotImplementedError("AnvilMQ carries only Celery's tasks. Use task_protocol = 2, or anvilmq.Anvil.")
 
@@ -56,7 +58,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             return sorted(queues)
         raise LookupError(f"no queue has exchange {exchange!r} and routing key {routing_key!r}. Add it to task_queues.")
 
-    def _answer(self, command: dict[str, Any]) -> None:
+    def _handle_command(self, command: dict[str, Any]) -> None:
         replies = _control.run(self.connection.anvil, self.connection.celery, command)
         if address := command.get("reply_to"):
             messages = _replies[f"{address['routing_key']}.{address['exchange']}"] = deque()
