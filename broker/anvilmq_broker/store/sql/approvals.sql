@@ -37,7 +37,7 @@ SELECT s.name, j.id, j.created_ms, j.queue_id, j.state, length(b.data), b.conten
     CASE WHEN length(b.data) <= :max_bytes THEN b.data END, s.info
 FROM graph_dependencies AS d CROSS JOIN graph_steps AS s ON s.job_id = d.step_id CROSS JOIN jobs AS j ON j.id = s.job_id
 CROSS JOIN job_bodies AS b ON b.job_id = j.id
-WHERE d.dependency_id = :step_id LIMIT :page;
+WHERE d.dependency_id IN (:step_id) ORDER BY d.dependency_id LIMIT :page;
 
 -- name: set_decision
 -- Record who decided an approval.
