@@ -115,8 +115,8 @@ failovers: ## Kill, freeze or isolate the leader of three replicas 100 times (ne
 	@ANVILMQ_TEST_FAILOVERS=100 $(MAKE) e2e-failover JOBS=0 ARGS="-s -k test_leader_faults $(ARGS)"
 
 .PHONY: kill-groups kill-workflows
-kill-workflows: $(STAMP) ## Check saved steps and signals across 300 kills of the broker and workers
-	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/test_durable_kills.py $(ARGS)
+kill-workflows: $(STAMP) ## Check saved steps, signals and clean-up steps across 300 kills
+	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/test_durable_kills.py tests/e2e/processes/test_cleanup_kills.py $(ARGS)
 
 .PHONY: kill-messages
 kill-messages: $(STAMP) ## Check messages across 300 kills (ANVILMQ_TEST_DATABASES=postgres for PostgreSQL)

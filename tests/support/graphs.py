@@ -178,6 +178,10 @@ def workload(store: StoreDriver) -> Iterator[str]:
         store.settle(bundles.complete(store.start("graphs"), b"1"))
     yield "run a nested template"
     store.send(RetryJob(graph["each"]))
-    store.send(DeleteJob(graph.ref))
+    store.send(DeleteJob(graph.ref, force=True))
     store.send(DeleteTemplate("nested"))
     yield "retry and delete a nested template"
+    graph = add_graph(store, step("each", for_each=[1, 2], parallelism=1, max_failures=0, job=job))
+    store.settle(bundles.fail(store.start("graphs"), non_retryable=True))
+    store.send(DeleteJob(graph.ref))
+    yield "stop a loop at its first failure"

@@ -108,6 +108,12 @@ def cleaning_up(job: Job) -> Rejection:
     return _wrong_state("JOB_STATE", job, problem, "job_id")
 
 
+def cleanup_pending(job: Job) -> Rejection:
+    """Reject the removal of a clean-up step that has not finished."""
+    problem = "is a clean-up step that has yet to finish; cancel its flow so that it runs, or remove it with --force"
+    return _wrong_state("JOB_STATE", job, problem, "job_id")
+
+
 def no_signal_step(target: Job, name: str, names: list[str]) -> Rejection:
     """Reject a signal that no step of a graph would ever receive."""
     remedy = f"send one of these to the flow: {', '.join(names[:10])}" if names else "the flow has no signal steps"

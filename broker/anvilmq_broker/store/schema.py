@@ -53,6 +53,7 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "BLOCK_PARENT": ChildFailure.BLOCK_PARENT,
     "FAIL_PARENT": ChildFailure.FAIL_PARENT,
     "REASON_COMPLETED": FinishReason.COMPLETED,
+    "REASON_DEPENDENCY_FAILED": FinishReason.DEPENDENCY_FAILED,
     "SETTLE_COMPLETE": SettleOutcome.COMPLETE,
     "KIND_CALL": Kind.CALL,
     "KIND_MESSAGE": Kind.MESSAGE,

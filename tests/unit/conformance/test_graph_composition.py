@@ -8,7 +8,7 @@ from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.attempts import ErrorInfo
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.flows import AddFlows, CancelFlow, GetFlow, NewNode, RetryFlow
-from anvilmq_broker.domain.messages.jobs import RetryJob
+from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
 from anvilmq_broker.domain.messages.templates import DeleteTemplate, RunTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.state import FinishReason
 from tests.support import bundles, graphs
@@ -177,3 +177,10 @@ def test_restarting_the_root_of_a_nested_tree_recreates_its_children(store):
         flow.complete("top", result)
         assert flow.result() == {"call": result}
         store.send(RetryJob(flow["call/tree"], restart=True))
+
+
+@rule("9.11")
+def test_deleting_a_flow_before_its_clean_up_needs_force(store):
+    flow = add_graph(store, step("a"), finally_steps=[REPORT])
+    assert "clean-up step that has yet to finish" in store.send(DeleteJob(flow.ref)).message
+    assert store.send(DeleteJob(flow.ref, force=True)).count == 3

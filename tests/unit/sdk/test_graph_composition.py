@@ -63,9 +63,9 @@ def graph_without_key():
     return graph
 
 
-@pytest.mark.parametrize("retry", ["job", "flow"])
+@pytest.mark.parametrize("retry", ["job", "flow", "bulk"])
 async def test_a_handler_calls_graphs_and_templates_and_a_retry_cleans_up_again(jobs, retry):
-    @jobs.app.job(queue="callers")
+    @jobs.app.job(queue="math")
     async def caller(job: Job, _: None) -> list:
         return await asyncio.gather(
             job.call("graph", doubling(jobs, 1)),
@@ -79,7 +79,10 @@ async def test_a_handler_calls_graphs_and_templates_and_a_retry_cleans_up_again(
         handle = await caller.add(None)
         with pytest.raises(errors.JobFailed, match="step 'double' failed: Fail: not now"):
             await handle.result()
-        await (handle if retry == "job" else jobs.app.flow(caller, handle.id)).retry()
+        if retry == "bulk":
+            await jobs.app.queue("math").retry_jobs()
+        else:
+            await (handle if retry == "job" else jobs.app.flow(caller, handle.id)).retry()
         assert await handle.result() == [{"double": 2}, {"double": 4}, 3]
     assert sorted(map(str, jobs.echoed)) == ["3", "completed", "completed", "failed"]
 

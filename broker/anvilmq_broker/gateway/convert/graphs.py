@@ -31,7 +31,7 @@ MAX_PARALLELISM: Final = 1_000_000
 MAX_CONDITION_BYTES: Final = 16 * limits.KIB
 _DEFAULT_NAME: Final = "flow"
 _NO_QUEUE: Final = "flow"
-"""Stands in for the queue of a graph that has only templates, until the engine has looked them up."""
+"""A placeholder for the queue of a graph that has only templates. The engine looks up the real one."""
 
 
 class ReadJob(Protocol):

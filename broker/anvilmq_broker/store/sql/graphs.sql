@@ -68,12 +68,36 @@ FROM rows CROSS JOIN graph_steps AS s ON s.graph_id = :id LEFT JOIN jobs AS j ON
 WHERE s.job_id <> s.graph_id;
 
 -- name: item_outcomes
--- Get the state of each item of these steps, and whether it is waiting for its loop to release it.
+-- Get the state of each item of these steps.
 -- each: id int
 SELECT e.parent_id, j.id, e.key, 0, j.state, j.finish_reason,
-    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = j.id), 0), 0,
-    CASE WHEN j.state = WAITING_CHILDREN AND j.started_at IS NULL THEN j.traits & FLAG_HELD ELSE 0 END
+    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = j.id), 0), 0
 FROM rows CROSS JOIN edges AS e ON e.parent_id = :id CROSS JOIN jobs AS j ON j.id = e.child_id;
+
+-- name: held_items
+-- List the first items that are waiting for their loop to release them. The edge of each unfinished item is held.
+-- params: loop int, page small
+SELECT j.id, e.key FROM edges AS e CROSS JOIN jobs AS j ON j.id = e.child_id
+WHERE e.parent_id = :loop AND e.held = 1 AND j.traits & FLAG_HELD <> 0 AND j.started_at IS NULL
+ORDER BY e.child_id LIMIT :page;
+
+-- name: count_released_items
+-- Count the unfinished items that a loop has released.
+-- params: loop int
+SELECT count(*) FROM edges AS e CROSS JOIN jobs AS j ON j.id = e.child_id
+WHERE e.parent_id = :loop AND e.held = 1 AND (j.traits & FLAG_HELD = 0 OR j.started_at IS NOT NULL);
+
+-- name: count_failed_items
+-- Count the items of a loop that failed or were cancelled, but were not skipped.
+-- params: loop int
+SELECT count(*) FROM edges AS e CROSS JOIN jobs AS j ON j.id = e.child_id
+WHERE e.parent_id = :loop AND e.held = 0 AND j.state + 0 > COMPLETED AND j.finish_reason <> REASON_DEPENDENCY_FAILED;
+
+-- name: unstarted_items
+-- List the unfinished items of a loop that have never started.
+-- params: loop int
+SELECT j.id, e.key FROM edges AS e CROSS JOIN jobs AS j ON j.id = e.child_id
+WHERE e.parent_id = :loop AND e.held = 1 AND j.started_at IS NULL;
 
 -- name: get_results
 -- Load the results of jobs.

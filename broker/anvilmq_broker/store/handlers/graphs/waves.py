@@ -1,4 +1,4 @@
-"""Starts, skips or finishes a set of graph nodes whose dependencies have finished, with a fixed number of reads."""
+"""Starts, skips or finishes a set of graph nodes whose dependencies have finished, sharing most of their reads."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ from anvilmq_broker.domain.jobs.job import CLEANING, OWNER, UNRESOLVED, Change, 
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import Step, StepKind
 from anvilmq_broker.domain.queues.limits import MAX_RESULT_BYTES
-from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import saving, subtrees
 from anvilmq_broker.store.handlers.graphs import expansion, outcomes
@@ -68,14 +67,17 @@ class Wave:
             and (job.graph_flags & UNRESOLVED or job.pending <= 1 + steps[number].cleanup_steps)
         ]
         step_rows = tx.db.run_each("step_outcomes", owners) if owners else []
-        loops = [number for number in numbers if steps[number].kind is StepKind.FOR_EACH]
-        item_rows = tx.db.run_each("item_outcomes", loops) if loops else []
+        loops = [job for job in self._jobs.values() if steps[job.number].kind is StepKind.FOR_EACH]
+        # A running loop is examined whenever an item finishes, so it reads only the items that it can act on.
+        running = {job.number for job in loops if job.started_at_ms and job.pending > 1}
+        others = [job.number for job in loops if job.number not in running]
+        item_rows = tx.db.run_each("item_outcomes", others) if others else []
+        self._progress = {number: self._load_progress(number, steps[number]) for number in running}
         self._dependencies = graph_rows.outcomes(
             tx.db.run_each("dependency_outcomes", dependents) if dependents else []
         )
         self._children = graph_rows.outcomes([*step_rows, *item_rows])
         self._followed = {number for _, number, *_, completed_dependent in step_rows if completed_dependent}
-        self._held = {number for _, number, *_, held in item_rows if held}
         signalled = [
             number for number in numbers if steps[number].kind is StepKind.SIGNAL and self._jobs[number].durable
         ]
@@ -110,6 +112,16 @@ class Wave:
         for change in self._changes:
             changes.apply(change)
         return self._effects + changes.write()
+
+    def _load_progress(self, loop: int, step: Step) -> tuple[int, dict[int, str]]:
+        """Return a loop's number of failures if that exceeds its limit, or else 0, and the items to skip or release."""
+        db = self._tx.db
+        failures = 0 if step.max_failures is None else db.scalar("count_failed_items", loop)
+        if failures > (step.max_failures or 0):
+            return failures, dict(db.run("unstarted_items", loop))
+        free = step.parallelism - db.scalar("count_released_items", loop) if step.parallelism else self._units + 1
+        rows = db.run("held_items", loop, min(free, self._units + 1)) if free > 0 else []
+        return 0, dict(rows)
 
     def _cancel_abandoned(self) -> None:
         """Cancel the nodes that a retry reset, if their parent was then skipped or failed without releasing them."""
@@ -199,26 +211,21 @@ class Wave:
         return Task(job, fail, jobs=[outcome.number for outcome in (broken[0], *failed[:1])])
 
     def _plan_items(self, job: Job, node: NewNode, inputs: list[Outcome]) -> Task | None:
+        if job.number in self._progress:
+            failures, due = self._progress[job.number]
+            if failures:
+                return Task(job, lambda _: self._skip_items(list(due), failures), jobs=list(due))
+            if len(due) > self._units:
+                self._tx.staged.graph_nodes.add(job.number)
+            due = dict(list(due.items())[: self._units])
+            return Task(job, partial(self._release_items, job, node, due), inputs, list(due)) if due else None
         step, items = graph.step_of(node), sorted(self._children[job.number], key=lambda item: int(item.name))
-        unfinished, failed = [item for item in items if item.unfinished], step_rules.failed_items(items)
-        if not unfinished:
-            completed = [item for item in items if item.completed]
-            fits = len(failed) <= (step.max_failures or 0) and step_rules.array_bytes(completed) <= MAX_RESULT_BYTES
-            # Step names cannot contain a dot, so these names are distinct from those of the inputs.
-            results = [item._replace(name=f".{item.name}") for item in completed] if fits else []
-            finish = partial(self._finish_items, job, node, items)
-            return Task(job, finish, [*inputs, *results], [item.number for item in failed[:1]])
-        if step.max_failures is not None and len(failed) > step.max_failures:
-            queued = [item.number for item in unfinished if item.state != State.ACTIVE]
-            return Task(job, lambda _: self._skip_items(queued, len(failed)), jobs=queued)
-        held = [item for item in unfinished if item.number in self._held]
-        limit = step.parallelism or len(unfinished)
-        if not (due := held[: max(0, limit - len(unfinished) + len(held))]):
-            return None
-        if len(due) > self._units:
-            self._tx.staged.graph_nodes.add(job.number)
-        due = due[: self._units]
-        return Task(job, partial(self._release_items, job, node, due), inputs, [item.number for item in due])
+        failed, completed = step_rules.failed_items(items), [item for item in items if item.completed]
+        fits = len(failed) <= (step.max_failures or 0) and step_rules.array_bytes(completed) <= MAX_RESULT_BYTES
+        # Step names cannot contain a dot, so these names are distinct from those of the inputs.
+        results = [item._replace(name=f".{item.name}") for item in completed] if fits else []
+        finish = partial(self._finish_items, job, node, items)
+        return Task(job, finish, [*inputs, *results], [item.number for item in failed[:1]])
 
     def _with_outcomes(self, job: Job, step: Step, results: Sources) -> Sources:
         if not step.reads:
@@ -271,9 +278,7 @@ class Wave:
 
     def _skip_items(self, numbers: list[int], failures: int) -> None:
         items = (self._jobs[number] for number in numbers)
-        self._changes += (
-            step_rules.skip_item(item, failures, self._tx.now_ms) for item in items if not item.started_at_ms
-        )
+        self._changes += (step_rules.skip_item(item, failures, self._tx.now_ms) for item in items)
 
     def _await_signal(self, job: Job, timeout_ms: int) -> None:
         now = self._tx.now_ms
@@ -295,18 +300,18 @@ class Wave:
         self._tx.staged.bytes += len(payload)
         self._spent += len(payload) // BYTES_PER_UNIT
 
-    def _release_items(self, job: Job, node: NewNode, due: list[Outcome], results: Sources) -> None:
+    def _release_items(self, job: Job, node: NewNode, due: Mapping[int, str], results: Sources) -> None:
         step, values = graph.step_of(node), list[msgspec.Raw]()
         sources: Sources | None = None
-        for item in due:
+        for number, key in due.items():
             if self._is_exhausted(job):
                 return
-            item_job, payload = self._jobs[item.number], node.job.data
+            item_job, payload = self._jobs[number], node.job.data
             try:
                 if references.in_payload(node.job) and item_job.graph_flags & UNRESOLVED:
                     sources = sources or self._with_outcomes(job, step, results)
                     values = values or step_rules.items_of(step, sources)
-                    with_item = {**sources, "": Source(bytes(values[int(item.name)]))}
+                    with_item = {**sources, "": Source(bytes(values[int(key)]))}
                     payload = references.resolve(payload, with_item, self._tx.limits.max_payload_bytes)
             except SubstitutionError as error:
                 # Failing the step instead would leave its other items waiting forever.
