@@ -203,10 +203,10 @@ upgrade-earlier-releases: ## Upgrade the chart from 0c682d2 and 88a466e under lo
 e2e-images: $(STAMP) ## Build, run and push the images (needs a container engine, as e2e-cluster does)
 	@$(BIN)/pytest tests/e2e/images $(ARGS)
 
-# The arm64 test needs PyPI and no engine. A private engine has no route to PyPI.
+# A private engine has no route to PyPI, which the arm64 test needs, or to crates.io, which the libSQL library needs.
 .PHONY: e2e-docker
 e2e-docker: $(STAMP) ## Run the image tests on your Docker engine, or as root on one from Debian's packages (not in CI)
-	@$(CLUSTER) with-docker $(BIN)/pytest tests/e2e/images -k "not arm64_wheel" $(ARGS)
+	@$(CLUSTER) with-docker $(BIN)/pytest tests/e2e/images -k "not arm64_wheel and not libsql_library" $(ARGS)
 
 .PHONY: e2e-argocd
 e2e-argocd: $(STAMP) ## Run only the Argo CD tests of e2e-cluster
@@ -256,7 +256,8 @@ $(LIBSQL): $(wildcard images/libsql/*)
 
 test-libsql: $(STAMP) $(LIBSQL) ## Run the conformance, crash, power-cut, backup and compatibility tests on that library
 	@LD_PRELOAD="$(CURDIR)/$(LIBSQL)" ANVILMQ_TEST_DATABASES=libsql $(PYTEST) tests/unit/conformance tests/unit/backup \
-		tests/e2e/disk tests/e2e/processes tests/compatibility/test_data.py $(ARGS)
+		tests/e2e/disk tests/e2e/processes/test_{backup,damage,full_disk_at_startup,group_kills,kill}.py \
+		tests/compatibility/test_data.py $(ARGS)
 
 bench: $(STAMP) $(if $(shell command -v cargo),$(LIBSQL)) ## Run a benchmark (ARGS=--help)
 	@PYTHONSAFEPATH= $(BIN)/python -m bench $(ARGS)

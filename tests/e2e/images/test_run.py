@@ -82,7 +82,7 @@ def test_unwritable_host_directory_is_reported_with_the_user_id(engine, tmp_path
 
 
 def test_image_has_its_optional_packages(engine):
-    program = "import anvilmq_dashboard, boto3, kopf, psycopg, uvicorn; print(psycopg.pq.__impl__)"
+    program = "import anvilmq_dashboard, boto3, cryptography.x509, kopf, psycopg, uvicorn; print(psycopg.pq.__impl__)"
     assert run_python(engine, program) == "binary"
 
 
