@@ -50,9 +50,17 @@ from anvilmq_broker.store.handlers.flows import deferred, flows, merges, templat
 from anvilmq_broker.store.handlers.graphs import progress, signal_routing
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.maintenance import clock_steps, pruning
-from anvilmq_broker.store.handlers.managing import approvals, cancellations, edits, group_controls, redrives, retries
+from anvilmq_broker.store.handlers.managing import (
+    approvals,
+    cancellations,
+    edits,
+    group_controls,
+    redrives,
+    retries,
+    timeouts,
+)
 from anvilmq_broker.store.handlers.queues import limits, settings
-from anvilmq_broker.store.handlers.running import claims, handler_limits, reports, settlements, suspects, timeouts
+from anvilmq_broker.store.handlers.running import claims, handler_limits, reports, settlements, suspects
 from anvilmq_broker.store.handlers.schedulers import definitions, queue_removal, ticks
 from anvilmq_broker.store.protocol import Applied, Slot, TakeSlot
 from anvilmq_broker.store.ready_queue import NEVER

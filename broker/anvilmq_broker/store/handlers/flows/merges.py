@@ -15,6 +15,7 @@ from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import MergedFlow, MergeFlow, NewNode
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.common import receipts, saving
 from anvilmq_broker.store.handlers.durable import calls
@@ -43,7 +44,7 @@ def merge(tx: Transaction, command: MergeFlow) -> Applied:
     rejection = flow.check_target(target, command) or _check_size(tx, target, command.nodes)
     if rejection is None:
         writer.prefetch_receipts([node.job for node in command.nodes])
-        rejection = flows.Validator(tx, writer).check(command.nodes, "children")
+        rejection = new_nodes.Validator(tx, writer).check(command.nodes, "children")
     if rejection is None and command.call:
         rejection = calls.check(tx, target, command.nodes)
     return Applied(rejection, []) if rejection is not None else _attach(tx, writer, target, command)
@@ -102,7 +103,7 @@ def _attach(tx: Transaction, writer: JobWriter, target: Job, command: MergeFlow)
     writer.flush()
     if command.call:
         calls.record(tx, target, {key: JobRef(first + index, tx.now_ms) for key, index in tops.items()})
-    effects += flows.added_effects(nodes)
+    effects += new_nodes.added_effects(nodes)
     effects.append(protocol.FlowsAdded(merged_nodes=len(nodes)))
     refs: list[JobRef | None] = [JobRef(first + n, tx.now_ms) for n in range(len(nodes))]
     return Applied(MergedFlow(root, target.ref, gated.state, refs), effects)

@@ -23,6 +23,7 @@ from anvilmq_broker.domain.messages.templates import (
 )
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.flows import flows, rendering
 from anvilmq_broker.store.protocol import Applied, Effect
@@ -112,7 +113,7 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
         nodes[0] = replace(nodes[0], job=replace(nodes[0].job, key=key, singleton=False, digest=request_digest))
     writer = JobWriter(tx)
     writer.prefetch_receipts([node.job for node in nodes])
-    if (rejection := flows.Validator(tx, writer).check(nodes, "root")) is not None:
+    if (rejection := new_nodes.Validator(tx, writer).check(nodes, "root")) is not None:
         return Applied(rejection, [])
     if command.dry_run:
         return Applied(RanTemplate(None, stored.content_hash, nodes=nodes), [])
@@ -124,7 +125,7 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
         tx.db.run(
             "mark_template_run", tx.get_or_create_queue(root_job.queue).id, root_job.name, key, stored.content_hash
         )
-    effects += flows.added_effects(nodes)
+    effects += new_nodes.added_effects(nodes)
     effects.append(protocol.FlowsAdded(1, len(nodes)))
     return Applied(RanTemplate(JobRef(root, tx.now_ms), stored.content_hash), effects)
 

@@ -17,8 +17,8 @@ from anvilmq_broker.domain.jobs.job import HELD, IN_GRAPH, UNRESOLVED, FlowPosit
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import Step, StepKind
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
-from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.handlers.graphs import creation
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import graph_rows, template_rows
@@ -77,7 +77,7 @@ class Expander:
                 step = replace(step, is_tree=False, **{name: getattr(root, name) for name in limits})
                 nodes = [replace(one, parent=-1) for one in nodes[1:]]
             writer.prefetch_receipts([one.job for one in nodes])
-            rejection = flows.Validator(tx, writer).check(nodes, "root")
+            rejection = new_nodes.Validator(tx, writer).check(nodes, "root")
             nodes = rejection or self._grow(job, len(nodes), max(flow.levels(nodes))) or nodes
         if nodes is protocol.BLOCKED:
             raise Blocked
@@ -113,4 +113,4 @@ class Expander:
 
     def _flush(self, writer: JobWriter, nodes: Sequence[NewNode]) -> None:
         writer.flush()
-        self._effects += [*flows.added_effects(nodes), protocol.FlowsAdded(merged_nodes=len(nodes))]
+        self._effects += [*new_nodes.added_effects(nodes), protocol.FlowsAdded(merged_nodes=len(nodes))]
