@@ -411,7 +411,11 @@ spec:
                         params:
                           type: object
                           description: Parameter values. They can contain the same references as the data of a job.
-                          x-kubernetes-preserve-unknown-fields: true
+                          maxProperties: 32
+                          additionalProperties:
+                            description: Parameter value. It must have the type that the template declares.
+                            nullable: true
+                            x-kubernetes-preserve-unknown-fields: true
                     signal:
                       type: object
                       description: >-
