@@ -184,3 +184,14 @@ def test_deleting_a_flow_before_its_clean_up_needs_force(store):
     flow = add_graph(store, step("a"), finally_steps=[REPORT])
     assert "clean-up step that has yet to finish" in store.send(DeleteJob(flow.ref)).message
     assert store.send(DeleteJob(flow.ref, force=True)).count == 3
+
+
+@rule("9.11")
+def test_a_flow_whose_optional_clean_up_ran_out_of_time_can_be_retried(store):
+    flow = add_graph(store, step("a"), finally_steps=[step("tidy", optional=True)], finally_timeout_ms=1_000)
+    flow.complete("a")
+    store.clock.advance(1_000)
+    store.reap(expired=[flow.ref])
+    assert flow.job("").finish_reason == FinishReason.CLEANUP_FAILED
+    assert store.send(RetryFlow(flow.ref)).count == 1
+    assert flow.states()[""] == "completed"

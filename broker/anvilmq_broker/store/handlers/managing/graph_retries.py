@@ -74,7 +74,8 @@ class StoredGraph:
         roots = {job.number for job in targets if self._kind(job.number) is StepKind.ROOT}
         named = {job.number for job in targets} - roots
         chosen = named | {number for job in targets for number in self._failures(job)}
-        # A graph can be stopped although every step then completes.
+        # A graph can be stopped, or run out of time, although no step counts as failed.
+        chosen |= {job.number for job in targets if job.finish_reason == FinishReason.CLEANUP_FAILED}
         chosen |= {job.number for job in targets if job.terminal and (job.cancel_requested or job.timed_out)}
         chosen |= {skipped for number in named for skipped in self._skipped_siblings(number)}
         path = {node for number in chosen for node in self._path(number)}
