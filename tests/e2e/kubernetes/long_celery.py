@@ -69,7 +69,7 @@ def test_django_project_runs_on_a_pool_that_scales_from_zero(kubectl, image):
         def reminders():
             return {job.result for job in app.queue("celery").jobs_sync(name="shop.tasks.remind", states=["completed"])}
 
-        kubectl.apply(program("beat", image, "celery", "-A", "shop", "beat", "--scheduler", "django"))
+        kubectl.apply(program("beat", image, "python", "-m", "celery", "-A", "shop", "beat", "--scheduler", "django"))
         wait_until(lambda: reminders() == {"'settings'", "'database'"}, "both schedules have run", timeout=300)
         (event,) = kubectl.exec("pod/beat", "cat", "/shop/sentry").stdout.splitlines()
         assert json.loads(event)["contexts"]["trace"]["trace_id"] == outcomes["trace"]
