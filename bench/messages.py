@@ -49,7 +49,6 @@ class WorkerConfig(msgspec.Struct, frozen=True):
     tally: str
     concurrency: int
     keep_completed: int = 0
-    prefetch: int | None = None
 
 
 class Produced(msgspec.Struct, frozen=True):

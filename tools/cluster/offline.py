@@ -17,9 +17,7 @@ _HOME: Final = settings.CACHE / "podman"
 _NODE_FILES: Final = Path(__file__).with_name("node")
 _VERSION: Final = packages.KUBERNETES_VERSION
 DEBIAN_RELEASE: Final = "trixie"
-PYTHON_DEBIAN_PACKAGES: Final = "apt,python3-venv,ca-certificates,libstdc++6"  # grpcio links against libstdc++.
-_SLIM: Final = tuple(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "info", "locale"))
-"""Omits files that python:3.13-slim also lacks."""
+PYTHON_DEBIAN_PACKAGES: Final = "python3-venv,ca-certificates,libstdc++6"  # grpcio links against libstdc++.
 _NODE_DEBIAN_PACKAGES: Final = (
     "containerd,runc,containernetworking-plugins,iptables,nftables,iproute2,conntrack,mount,etcd-server,tini,tzdata"
 )
@@ -68,10 +66,10 @@ class OfflineEngine(Engine):
             (_HOME / name).write_text(Template((MANIFESTS / name).read_text()).substitute(home=_HOME))
 
     def base_image(self) -> str:
-        return self._debian_image(PYTHON_DEBIAN_PACKAGES, *_SLIM)
+        return self._debian_image(PYTHON_DEBIAN_PACKAGES)
 
     def build_flags(self) -> list[str]:
-        # Builds download packages, so they use the host's network, name servers and root certificates.
+        # Builds download Python packages, so they use the host's network, name servers and root certificates.
         shared = ("/etc/resolv.conf", "/etc/hosts", "/etc/ssl/certs/ca-certificates.crt")
         return ["--isolation=chroot", *(f"--volume={path}:{path}:ro" for path in shared)]
 
@@ -125,20 +123,20 @@ class OfflineEngine(Engine):
             archive.replace(self._system_images)
         progress("Starting the node")
 
-    def _debian_image(self, include: str, *flags: str) -> str:
-        base = f"localhost/debian:{DEBIAN_RELEASE}-{_digest(include, *flags)}"
+    def _debian_image(self, include: str) -> str:
+        base = f"localhost/debian:{DEBIAN_RELEASE}-{_digest(include)}"
         if not self("images", "--quiet", base).strip():
             progress(f"Assembling a Debian base image with {include}")
             with tempfile.TemporaryDirectory(dir=_HOME) as directory:
                 archive = Path(directory, "debian.tar")
-                assemble_debian(include, archive, *flags)
+                assemble_debian(include, archive)
                 self("import", archive, base)
         return base
 
 
-def assemble_debian(include: str, archive: Path, *flags: str) -> None:
+def assemble_debian(include: str, archive: Path) -> None:
     """Write a minimal Debian file system, with these comma-separated packages, to a tar archive."""
-    run("mmdebstrap", "--variant=essential", f"--include={include}", *flags, DEBIAN_RELEASE, archive)
+    run("mmdebstrap", "--variant=essential", f"--include={include}", DEBIAN_RELEASE, archive)
 
 
 def _digest(*parts: str) -> str:

@@ -6,7 +6,6 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages import (
     adding,
     admin,
-    approvals,
     attempts,
     checkpoints,
     common,
@@ -72,7 +71,6 @@ Command = (
     | JobCommand
     | GroupCommand
     | FlowCommand
-    | approvals.DecideApproval
     | QueueCommand
     | TemplateCommand
     | SchedulerCommand
@@ -95,7 +93,6 @@ Outcome = (
     | groups.GroupFound
     | groups.LimitedGroup
     | FlowOutcome
-    | approvals.Decided
     | queues.QueueChanged
     | TemplateOutcome
     | SchedulerOutcome
@@ -126,7 +123,6 @@ Query = (
     | schedulers.ListSchedulers
     | owners.ListDefinitions
     | FlowQuery
-    | approvals.ListApprovals
     | TemplateQuery
 )
 QueryResult = (
@@ -152,7 +148,6 @@ QueryResult = (
     | flows.FlowFound
     | flows.FlowsFound
     | flows.ChildPage
-    | approvals.ApprovalPage
     | templates.TemplateFound
     | templates.TemplatePage
     | Rejection

@@ -21,8 +21,6 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "durable_handlers",
     "backfill",
     "graphs",
-    "graph_composition",
-    "approvals",
     "custom_ids",
     "retention_counts",
     "worker_settings",

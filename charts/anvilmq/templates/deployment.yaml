@@ -1,4 +1,3 @@
-{{ include "anvilmq.checkOperatorImage" . -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -58,7 +58,7 @@ function showDialog(prompt) {
     dialog.replaceChildren(prompt);
     dialog.showModal();
   }
-  dialog.querySelector("[data-close]").focus({ preventScroll: true });
+  dialog.querySelector("[data-close]").focus();
   const nextStep = dialog.querySelector("[data-continue] form");
   if (nextStep) submit(nextStep);
 }

@@ -82,7 +82,7 @@ async def running(
         worker = Worker(
             app,
             pools=[
-                Pool(config.queues[first : first + MAX_QUEUES], config.concurrency, detached=pods is not None)
+                Pool(config.queues[first : first + MAX_QUEUES], config.concurrency)
                 for first in range(0, len(config.queues), MAX_QUEUES)
             ],
             prefetch=0,

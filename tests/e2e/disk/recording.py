@@ -2,7 +2,6 @@
 
 import hashlib
 import json
-import os
 import subprocess
 from contextlib import contextmanager
 from pathlib import Path
@@ -45,7 +44,7 @@ class Recording:
         self.log, self.fault = directory / "operations", directory / "fault"
         self.log.touch()
         paths = {
-            "LD_PRELOAD": f"{shim} {os.environ.get('LD_PRELOAD', '')}",
+            "LD_PRELOAD": shim,
             "SHIM_DIRECTORY": directory / "data",
             "SHIM_LOG": self.log,
             "SHIM_FAULT": self.fault,

@@ -8,19 +8,17 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tools.cluster import images
 from tools.cluster.commands import progress, run
 
-FIRST, LAST = "0c682d2", "b93a2b5"
+FIRST, LAST = "0c682d2", "88a466e"
 COMMIT = os.environ.get("ANVILMQ_TEST_RELEASE", LAST)
-TAG = "0.2.0" if COMMIT == LAST else "0.1.0"
-"""The release's chart version and default image tag."""
+TAG = "0.1.0"
+"""The chart version and default image tag of both releases."""
 NAMES = ("operator", "broker", "worker")
 
 
 def reference(name):
-    """Return the image that contains a program. The last release has one image for all of them."""
-    return f"{images.REPOSITORY}:{COMMIT}" if COMMIT == LAST else f"e2e.local/anvilmq-{name}:{COMMIT}"
+    return f"e2e.local/anvilmq-{name}:{COMMIT}"
 
 
 def default_name(image, tag=TAG):
@@ -37,7 +35,7 @@ def extract(directory):
 
 def build_images(engine):
     """Build the images unless the engine still has them. This downloads packages, so it fails in an offline cluster."""
-    missing = {reference(name): name for name in NAMES if not engine("images", "--quiet", reference(name))}
+    missing = [name for name in NAMES if not engine("images", "--quiet", reference(name))]
     if not missing:
         return
     progress(f"Building the images of release {COMMIT}")
@@ -46,7 +44,6 @@ def build_images(engine):
         extract(checkout)
         if COMMIT == FIRST:
             run(sys.executable, checkout / "scripts" / "images.py", "--context-only")
-        for image, name in missing.items():
+        for name in missing:
             context = checkout / "build" / "images" / name if COMMIT == FIRST else checkout
-            dockerfile = checkout / "images" / ("" if COMMIT == LAST else name) / "Dockerfile"
-            engine.build("--tag", image, "--file", dockerfile, context)
+            engine.build("--tag", reference(name), "--file", checkout / "images" / name / "Dockerfile", context)

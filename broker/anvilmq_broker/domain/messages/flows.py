@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 
 from anvilmq_broker.domain.messages.adding import NewJob
-from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.attempts import (
     ErrorInfo,
 )
@@ -42,7 +41,6 @@ class AddFlows(msgspec.Struct, frozen=True, array_like=True, tag=18):
     """
 
     flows: list[list[NewNode]]
-    allowed: list[str] | None = None
 
 
 class AddedFlows(msgspec.Struct, frozen=True, array_like=True, tag=115):
@@ -146,9 +144,6 @@ class FlowTree(Value, frozen=True):
     children: list[FlowTree] = []
     truncated: bool = False
     step: StepInfo | None = None
-    decision: Decision | None = None
-    item_counts: dict[int, int] = {}
-    item: str = ""
 
 
 class FlowFound(msgspec.Struct, frozen=True, array_like=True, tag=161):
@@ -221,4 +216,3 @@ class ListFlows(msgspec.Struct, frozen=True, array_like=True, tag=64):
     limit: int = 100
     after: int | None = None
     allowed: list[str] | None = None
-    awaiting_approval: bool = False

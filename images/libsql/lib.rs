@@ -1,1 +1,0 @@
-//! Cargo requires a target. build.sh uses only the C library that the dependency compiles.

@@ -1,1 +1,0 @@
-"""Celery applications on AnvilMQ. Run these tests with `make e2e-celery`."""
