@@ -43,12 +43,12 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 # One extra process keeps the cores busy while the real-process tests wait.
 test: JOBS = $(shell $(BIN)/python -c 'import os; print(getattr(os, "process_cpu_count", os.cpu_count)() + 1)')
 test: lint ## Run static checks, unit tests and real-process tests (needs no root or container engine)
-	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/release --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/go --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring --ignore=tests/e2e/extras $(ARGS)
+	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/release --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/go --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring --ignore=tests/e2e/extras --ignore=tests/e2e/celery $(ARGS)
 
 unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 	@$(PYTEST) tests/unit $(ARGS)
 
-E2E := workflows e2e-lowest e2e-extras e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring e2e-images e2e-cluster
+E2E := workflows e2e-lowest e2e-extras e2e-celery e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring e2e-images e2e-cluster
 
 e2e: $(E2E) ## Run the tests that need other servers, a compiler or a cluster
 
@@ -67,6 +67,22 @@ extras: $(STAMP) ## Install each extra alone with its oldest and newest dependen
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.seaweedfs
 	@$(PYTEST) tests/e2e/extras $(ARGS)
+
+.PHONY: e2e-celery celery-oldest celery-cluster kill-celery
+e2e-celery: $(STAMP) ## Run the same scenarios on Celery with Redis and on AnvilMQ, and a Django project
+	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.redis_server
+	@UV=$(BIN)/uv scripts/test-celery.sh $(ARGS)
+
+celery-oldest: ## Run e2e-celery on the oldest supported version of Celery
+	@ANVILMQ_TEST_CELERY=5.3.0 $(MAKE) e2e-celery
+
+celery-cluster: $(STAMP) ## Run a Django project's Celery tasks on a WorkerPool that scales from zero
+	@$(UV) pip install --quiet --python-version=3.13 --target build/celery-packages \
+		celery==5.7.0 django-celery-beat==2.9.0 django-celery-results==2.6.0 sentry-sdk
+	@$(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/long_celery.py $(ARGS)"
+
+kill-celery: ## Check Celery's tasks across long outages and 60 kills of the broker and the worker (e2e-celery uses 2)
+	@ANVILMQ_TEST_KILLS=$${ANVILMQ_TEST_KILLS:-60} $(MAKE) e2e-celery ARGS="-rP -o 'python_files=test_kills.py long_outages.py' $(ARGS)"
 
 e2e-disk: $(STAMP) ## Test power cuts and I/O errors, and run a short soak (needs a C compiler)
 	@$(PYTEST) tests/e2e/disk $(ARGS)
@@ -99,8 +115,8 @@ failovers: ## Kill, freeze or isolate the leader of three replicas 100 times (ne
 	@ANVILMQ_TEST_FAILOVERS=100 $(MAKE) e2e-failover JOBS=0 ARGS="-s -k test_leader_faults $(ARGS)"
 
 .PHONY: kill-groups kill-workflows
-kill-workflows: $(STAMP) ## Check saved steps and signals across 300 kills of the broker and workers
-	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/test_durable_kills.py $(ARGS)
+kill-workflows: $(STAMP) ## Check saved steps, signals and clean-up steps across 300 kills
+	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/test_durable_kills.py tests/e2e/processes/test_cleanup_kills.py $(ARGS)
 
 .PHONY: kill-messages
 kill-messages: $(STAMP) ## Check messages across 300 kills (ANVILMQ_TEST_DATABASES=postgres for PostgreSQL)
@@ -168,7 +184,7 @@ docs: $(STAMP) ## Build the manual into build/docs and check its links
 e2e-cluster: $(STAMP) ## Run the Kubernetes tests on a kind cluster
 	@PYTHONSAFEPATH= PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m tests.e2e.kubernetes $(ARGS)
 
-.PHONY: twins pod-disruptions upgrade-first-release upgrade-import
+.PHONY: twins pod-disruptions upgrade-earlier-releases upgrade-import
 twins: ## Compare CronJobs with their imports under every fault on a kind cluster (e2e-cluster omits the slow ones)
 	@ANVILMQ_TEST_CAUSE_SECONDS=60 $(MAKE) e2e-cluster \
 		ARGS="-rP tests/e2e/kubernetes/test_twins.py tests/e2e/kubernetes/long_twins.py $(ARGS)"
@@ -179,17 +195,18 @@ pod-disruptions: ## Disrupt 50 running pod jobs on a kind cluster (e2e-cluster u
 upgrade-import: ## Upgrade a namespace whose CronJobs were imported with b93a2b5
 	@$(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/long_import_upgrade.py $(ARGS)"
 
-upgrade-first-release: ## Upgrade the chart from 0c682d2 under load (e2e-cluster upgrades from 88a466e)
-	@ANVILMQ_TEST_RELEASE=0c682d2 $(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/test_upgrade.py $(ARGS)"
+upgrade-earlier-releases: ## Upgrade the chart from 0c682d2 and 88a466e under load (e2e-cluster upgrades from b93a2b5)
+	@for commit in 0c682d2 88a466e; do \
+		ANVILMQ_TEST_RELEASE=$$commit $(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/test_upgrade.py $(ARGS)" || exit; done
 
 .PHONY: e2e-images
 e2e-images: $(STAMP) ## Build, run and push the images (needs a container engine, as e2e-cluster does)
 	@$(BIN)/pytest tests/e2e/images $(ARGS)
 
-# The arm64 test needs PyPI and no engine. A private engine has no route to PyPI.
+# A private engine has no route to PyPI, which the arm64 test needs, or to crates.io, which the libSQL library needs.
 .PHONY: e2e-docker
 e2e-docker: $(STAMP) ## Run the image tests on your Docker engine, or as root on one from Debian's packages (not in CI)
-	@$(CLUSTER) with-docker $(BIN)/pytest tests/e2e/images -k "not arm64_wheel" $(ARGS)
+	@$(CLUSTER) with-docker $(BIN)/pytest tests/e2e/images -k "not arm64_wheel and not libsql_library" $(ARGS)
 
 .PHONY: e2e-argocd
 e2e-argocd: $(STAMP) ## Run only the Argo CD tests of e2e-cluster
@@ -230,7 +247,19 @@ lock: $(BIN)/uv ## Update requirements.lock (ARGS=--upgrade for newer versions)
 		--output-file images/build-requirements.lock
 	@! grep -n '://' requirements.lock || { echo "error: requirements.lock must not contain URLs" >&2; exit 1; }
 
-bench: $(STAMP) ## Run a benchmark (ARGS=--help)
+.PHONY: libsql test-libsql
+LIBSQL := build/libsqlite3.so.0
+libsql: $(LIBSQL) ## Compile the libSQL library that the image ships (needs Cargo and a C compiler)
+
+$(LIBSQL): $(wildcard images/libsql/*)
+	@images/libsql/build.sh $@
+
+test-libsql: $(STAMP) $(LIBSQL) ## Run the conformance, crash, power-cut, backup and compatibility tests on that library
+	@LD_PRELOAD="$(CURDIR)/$(LIBSQL)" ANVILMQ_TEST_DATABASES=libsql $(PYTEST) tests/unit/conformance tests/unit/backup \
+		tests/e2e/disk tests/e2e/processes/test_{backup,damage,full_disk_at_startup,group_kills,kill}.py \
+		tests/compatibility/test_data.py $(ARGS)
+
+bench: $(STAMP) $(if $(shell command -v cargo),$(LIBSQL)) ## Run a benchmark (ARGS=--help)
 	@PYTHONSAFEPATH= $(BIN)/python -m bench $(ARGS)
 
 clean: ## Remove .venv, caches and build output

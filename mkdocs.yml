@@ -32,15 +32,20 @@ plugins:
 nav:
   - index.md
   - Tutorials:
+      - tutorial/kubernetes.md
       - tutorial/first-job.md
       - tutorial/graphs.md
-      - tutorial/flows.md
       - tutorial/durable-handlers.md
+  - Planning:
+      - choose-a-feature.md
+      - howto/production.md
+      - reference/platforms.md
   - Migration:
       - howto/migrate-cronjobs.md
       - howto/migrate-from-celery.md
       - howto/migrate-from-bullmq.md
       - howto/migrate-from-groupmq.md
+      - tutorial/flows.md
   - Jobs and queues:
       - howto/schedule-jobs.md
       - howto/retries.md
@@ -48,13 +53,17 @@ nav:
       - howto/groups.md
       - howto/queues.md
       - howto/deduplication.md
+      - howto/pipelines.md
       - howto/durable-handlers.md
+      - howto/approvals.md
       - howto/manage-jobs.md
+      - howto/retention.md
       - howto/events.md
   - Python:
       - howto/job-options.md
       - howto/run-workers.md
       - howto/payloads.md
+      - howto/progress-and-logs.md
       - howto/test-your-handlers.md
       - howto/isolate-jobs.md
       - howto/middleware.md
@@ -81,6 +90,7 @@ nav:
       - howto/secure-the-broker.md
       - howto/choose-a-store.md
       - howto/high-availability.md
+      - howto/scale-beyond-one-broker.md
       - howto/migrate-between-stores.md
       - howto/back-up-and-restore.md
       - howto/disk-space.md
@@ -90,6 +100,7 @@ nav:
       - howto/dashboard.md
       - howto/monitoring.md
   - Concepts:
+      - explanation/job-states.md
       - explanation/guarantees.md
       - explanation/flows.md
       - explanation/performance.md
@@ -105,10 +116,23 @@ nav:
       - reference/metrics.md
       - reference/errors.md
       - reference/limits.md
-      - reference/durable-handlers.md
       - reference/semantics.md
       - reference/glossary.md
+  - Details and exceptions:
+      - reference/celery.md
+      - reference/jobs.md
+      - reference/schedules.md
+      - reference/deduplication.md
+      - reference/durable-handlers.md
+      - reference/handlers.md
+      - reference/python.md
+      - reference/kubernetes.md
+      - reference/storage.md
+      - reference/diagnostics.md
+      - reference/cronjobs.md
+      - reference/bullmq.md
+      - reference/groupmq.md
   - Contributing:
       - contributing/cluster.md
       - contributing/release.md
-      - adr/0001-one-wheel-four-packages.md
+      - adr/0001-one-wheel.md

@@ -7,6 +7,7 @@ import sys
 from abc import ABC, abstractmethod
 from pathlib import Path
 
+from bench.machine import LIBSQL_LIBRARY
 from tests.support.broker_process import BrokerProcess
 
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -31,6 +32,10 @@ class Server(ABC):
         """Return the number of completed jobs, or None if the server does not count them."""
         return None
 
+    def commits(self) -> int:
+        """Return the number of commits so far, or 0 if the server does not count them."""
+        return 0
+
     def cpu_s(self) -> dict[str, float]:
         """Return the user and system CPU seconds used, by process role (such as "engine")."""
         spent = {"supervisor": 0.0, "engine": 0.0, "gateway": 0.0}
@@ -48,13 +53,21 @@ class Server(ABC):
 
 
 class Broker(BrokerProcess, Server):
-    """Runs the broker and the SDK that are installed for the interpreter `python`."""
+    """Runs the broker and the SDK that are installed for the interpreter `python`.
+
+    This checkout's broker uses the library from `make libsql`, as the image does, if that has been built.
+    """
 
     def __init__(
         self, directory: Path, *, gateways: int = 1, durability: str = "full", python: str = sys.executable
     ) -> None:
         super().__init__(directory, gateways=gateways, settings={"ANVILMQ_DURABILITY": durability})
         self.python, self.client_command = python, (python, *self.client_command[1:])
+        if python == sys.executable and LIBSQL_LIBRARY.exists():
+            self.settings["ANVILMQ_LIBSQL_LIBRARY"] = str(LIBSQL_LIBRARY)
+
+    def commits(self) -> int:
+        return self.counted("anvilmq_store_commit_seconds_count")
 
     def completed(self, queue: str) -> int:
         wanted = ("anvilmq_jobs_finished_total{", f'queue="{queue}"', 'state="completed"')

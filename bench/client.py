@@ -192,7 +192,7 @@ class Producer:
 
 async def work(config: WorkerConfig) -> None:
     with open_tally(config):
-        async with app, app.worker(queues=[QUEUE], concurrency=config.concurrency):
+        async with app, app.worker(queues=[QUEUE], concurrency=config.concurrency, prefetch=config.prefetch):
             cpu = await in_daemon_thread(time_worker)
         send(handled.results(cpu))
 

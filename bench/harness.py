@@ -30,7 +30,7 @@ _EXIT_TIMEOUT_S = 5.0
 class Load(msgspec.Struct, frozen=True):
     """The configuration of a run. `jobs` is the total, and `concurrency` is per worker.
 
-    `groups` and `warm_up` are per producer.
+    `groups` and `warm_up` are per producer. With `drain`, the workers start after all jobs have been added.
     """
 
     mode: str
@@ -46,6 +46,8 @@ class Load(msgspec.Struct, frozen=True):
     groups: int = 0
     keep_completed: int = 0
     warm_up: int = 8
+    drain: bool = False
+    prefetch: int | None = None
 
     def producer(self, index: int) -> messages.ProducerConfig:
         """Return one producer's share of the load."""
@@ -68,7 +70,7 @@ class Outcome(msgspec.Struct):
 
     `ack_us` and `wait_us` have one entry per job. If jobs are added at a fixed rate, `backlog` holds samples of
     (elapsed seconds, jobs due, jobs handled). `start_order` has the key of each job, in the order in which the handlers
-    started.
+    started. `add_seconds` is the time until the last add was acknowledged.
     """
 
     jobs: int
@@ -80,6 +82,8 @@ class Outcome(msgspec.Struct):
     engine_rss_mib: float
     backlog: list[tuple[float, float, int]]
     start_order: list[int]
+    add_seconds: float
+    commits: int
 
     @property
     def rate(self) -> float:
@@ -186,10 +190,10 @@ def measure(
         return outcome
 
 
-def measure_server(load: Load, directory: Path, server: Server) -> Outcome:
-    """Run a load on a server that is already running."""
+def measure_server(load: Load, directory: Path, server: Server, on_ready: Callable[[], Any] | None = None) -> Outcome:
+    """Run a load on a server that is already running. `on_ready` is called just before timing starts."""
     with ExitStack() as stack:
-        return _Run(load, directory, server, machine.flush_us(directory), stack).measure(None)
+        return _Run(load, directory, server, machine.flush_us(directory), stack).measure(None, on_ready)
 
 
 def fill(load: Load, server: Server) -> None:
@@ -213,16 +217,25 @@ def _await_ready(processes: Sequence[subprocess.Popen[str]]) -> None:
 class _Run:
     def __init__(self, load: Load, directory: Path, broker: Server, flush: float, stack: ExitStack) -> None:
         self._load, self._broker, self._flush = load, broker, flush
-        fleet = Fleet(stack, broker.url, broker.client_command)
-        self._tally = stack.enter_context(_counters(directory / "tally", load.workers))
-        self._workers = [
-            fleet.start(
-                "worker", messages.WorkerConfig(index, str(directory / "tally"), load.concurrency, load.keep_completed)
+        self._fleet = Fleet(stack, broker.url, broker.client_command)
+        self._completed_before = broker.completed(messages.QUEUE) or 0
+        self._tally_path = directory / "tally"
+        self._tally = stack.enter_context(_counters(self._tally_path, load.workers))
+        self._workers = [] if load.drain else self._start_workers()
+        self._producers = [self._fleet.start("producer", load.producer(index)) for index in range(load.producers)]
+        _await_ready([*self._workers, *self._producers])
+
+    def _start_workers(self) -> list[subprocess.Popen[str]]:
+        load, tally = self._load, str(self._tally_path)
+        return [
+            self._fleet.start(
+                "worker", messages.WorkerConfig(index, tally, load.concurrency, load.keep_completed, load.prefetch)
             )
             for index in range(load.workers)
         ]
-        self._producers = [fleet.start("producer", load.producer(index)) for index in range(load.producers)]
-        _await_ready([*self._workers, *self._producers])
+
+    def _collect_produced(self) -> list[messages.Produced]:
+        return [msgspec.json.decode(_receive(process), type=messages.Produced) for process in self._producers]
 
     def _handled(self) -> int:
         return sum(
@@ -231,12 +244,21 @@ class _Run:
 
     def _completed(self) -> int:
         completed = self._broker.completed(messages.QUEUE)
-        return self._handled() if completed is None else completed
+        return self._handled() if completed is None else completed - self._completed_before
 
-    def measure(self, during: Callable[[], Any] | None) -> Outcome:
+    def measure(self, during: Callable[[], Any] | None, on_ready: Callable[[], Any] | None = None) -> Outcome:
         warm = self._load.warm_up * self._load.producers
         self._wait(lambda: self._handled() >= warm and self._completed() >= warm, every_s=0.05)
-        cpu = self._broker.cpu_s()
+        produced: list[messages.Produced] = []
+        if self._load.drain:
+            _send(self._producers, "go")
+            produced, self._producers = self._collect_produced(), []
+        if on_ready is not None:
+            on_ready()
+        commits, cpu = self._broker.commits(), self._broker.cpu_s()
+        if self._load.drain:
+            self._workers = self._start_workers()
+            _await_ready(self._workers)
         _send(self._workers, "go")
         _send(self._producers, "go")
         began = time.monotonic_ns()
@@ -249,11 +271,15 @@ class _Run:
         cpu = {part: spent - cpu[part] for part, spent in self._broker.cpu_s().items()}
         rss = self._broker.rss_mib()["engine"]
         _send(self._workers, "stop")
-        produced = [msgspec.json.decode(_receive(process), type=messages.Produced) for process in self._producers]
+        produced += self._collect_produced()
         worked = [msgspec.json.decode(_receive(process), type=messages.Worked) for process in self._workers]
         self._check(jobs, produced, worked)
         cpu |= {"producers": sum(one.cpu_s for one in produced), "workers": sum(one.cpu_s for one in worked)}
         starts = sorted(start for one in worked for start in zip(one.started_ns, one.keys, strict=True))
+        if self._load.drain:
+            # A worker starts its first job before it reports that it is ready.
+            seconds = (starts[-1][0] - starts[0][0]) / 1e9
+            del cpu["producers"]
         return Outcome(
             jobs=jobs,
             seconds=seconds,
@@ -264,6 +290,8 @@ class _Run:
             engine_rss_mib=rss,
             backlog=backlog,
             start_order=[key for _, key in starts],
+            add_seconds=(max(one.ended_ns for one in produced) - min(one.began_ns for one in produced)) / 1e9,
+            commits=self._broker.commits() - commits,
         )
 
     def _watch(self, began: int, warm: int, jobs: int) -> list[tuple[float, float, int]]:

@@ -9,6 +9,7 @@ import time
 from importlib import metadata
 from pathlib import Path
 
+LIBSQL_LIBRARY = Path(__file__).resolve().parents[1] / "build/libsqlite3.so.0"
 _PACKAGES = ("anvilmq", "grpcio", "protobuf", "msgspec", "libsql")
 
 
@@ -19,6 +20,7 @@ def describe(directory: Path) -> dict[str, str]:
         "kernel": f"{platform.system()} {platform.release()}",
         "python": f"{platform.python_version()} (probe {interpreter_ms():.0f} ms)",
         **{name: metadata.version(name) for name in _PACKAGES},
+        "libSQL library": "built" if LIBSQL_LIBRARY.exists() else "not built",
         "file system": _file_system(directory),
         "date": time.strftime("%Y-%m-%d"),
     }

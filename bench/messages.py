@@ -49,6 +49,7 @@ class WorkerConfig(msgspec.Struct, frozen=True):
     tally: str
     concurrency: int
     keep_completed: int = 0
+    prefetch: int | None = None
 
 
 class Produced(msgspec.Struct, frozen=True):

@@ -30,6 +30,7 @@ ABOUT = "Pod handlers beside native CronJobs and Jobs, waking from zero, and a r
 
 _CLOCK = pools.container("date +%s.%N")
 _TEMPLATE = {"spec": {"containers": [_CLOCK], "restartPolicy": "Never"}}
+_PARTS = ("start", "wake", "pods", "schedulers")
 _SCHEDULER_SECOND = 30
 _MEMORY_COLUMNS = [report.Column("VmRSS", "RSS, MiB"), report.Column("VmHWM", "peak RSS, MiB")]
 _RUNNER_STATUS = "cat $(grep -l '^Name:.python3' /proc/[0-9]*/status)"
@@ -38,6 +39,7 @@ _RUNNER_STATUS = "cat $(grep -l '^Name:.python3' /proc/[0-9]*/status)"
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--pods", type=int, default=100, help="pods for the memory measurement (default 100)")
     parser.add_argument("--schedulers", type=int, default=200, help="scheduled pods that share a runner (default 200)")
+    parser.add_argument("--only", choices=_PARTS, action="append", help="run only this measurement; can be repeated")
 
 
 def run(options: argparse.Namespace) -> list[report.Result]:
@@ -51,12 +53,13 @@ def run(options: argparse.Namespace) -> list[report.Result]:
             kubectl.apply(pools.pool("pods", handlers=handlers, concurrency=options.pods))
             with pools.connected(kubectl) as app:
                 kubectl.wait("--for=condition=Ready", "workerpool/pods")
-                return [
-                    _start_latency(kubectl, app, options.runs),
-                    _wake(kubectl, app, options.runs),
-                    _memory(kubectl, app, options.pods),
-                    _managed_memory(kubectl, app, options.schedulers),
-                ]
+                parts = (
+                    partial(_start_latency, kubectl, app, options.runs),
+                    partial(_wake, kubectl, app, options.runs),
+                    partial(_memory, kubectl, app, options.pods),
+                    partial(_managed_memory, kubectl, app, options.schedulers),
+                )
+                return [part() for name, part in zip(_PARTS, parts, strict=True) if name in (options.only or _PARTS)]
         finally:
             kubectl("delete", "namespace", kubectl.namespace, "--wait=false")
 
@@ -150,7 +153,7 @@ def _managed_memory(kubectl: Kubectl, app: Anvil, count: int) -> report.Result:
     names = [f"scheduled-{number}" for number in range(count)]
     kubectl.apply(*(resources.scheduler(name, jobTemplate={"pod": _TEMPLATE}) for name in names))
     wait_until(lambda: kubectl("get", "jobschedulers").count("Applied") == count, "the schedulers are ready", 600)
-    wait_until(lambda: kubectl.condition(f"workerpool/{MANAGED_POOL}", "Reconciling")["status"] == "False", "a rollout")
+    kubectl.wait("--for=condition=Reconciling=False", f"workerpool/{MANAGED_POOL}", timeout=600)
     for handle in [app.trigger_sync(name) for name in names[:: max(1, count // 10)]]:
         handle.result_sync(timeout=pools.WAIT)
     wait_until(lambda: len(pools.workers(kubectl, MANAGED_POOL)) == 1, "one runner remains")

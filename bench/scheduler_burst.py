@@ -16,6 +16,7 @@ ABOUT = "10,000 schedulers due at once: time to fire, and latency in another que
 
 _COLUMNS = [
     report.Column("all_ms", "all fired after ms"),
+    report.Column("cpu_us", "engine CPU µs/tick"),
     report.Column("p50_ms", "half fired after ms"),
     report.Column("other_p50_ms", "others end to end p50 ms", 1),
     report.Column("other_p99_ms", "p99", 1),
@@ -25,6 +26,7 @@ _COLUMNS = [
 ]
 _FIRED = 'anvilmq_scheduler_ticks_total{outcome="fired"}'
 _TIMEOUT_S = 30
+_POLL_S = 0.25
 _BEFORE_S = 1.0
 _MIN_LEAD_S = 3.0
 
@@ -47,7 +49,8 @@ def run(options: argparse.Namespace) -> report.Result:
     result = report.Result(NAME, "Schedulers due at once", _COLUMNS, [quiet, due])
     if options.baseline:
         result.cases.append(baseline)
-        result.notes.append(f"Time to fire all ÷ baseline: {report.summarize(due.ratios(baseline, 'all_ms'), 2)}")
+        for title, key in (("Time to fire all", "all_ms"), ("Engine CPU time", "cpu_us")):
+            result.notes.append(f"{title} ÷ baseline: {report.summarize(due.ratios(baseline, key), 2)}")
     return result
 
 
@@ -61,7 +64,9 @@ def _run_once(options: argparse.Namespace, count: int, python: str = sys.executa
         rate=options.rate,
     )
     minute = _Minute(count, options.payload)
-    outcome = harness.measure(load, options.directory, python=python, before=minute.prepare, after=minute.collect)
+    outcome = harness.measure(
+        load, options.directory, python=python, before=minute.prepare, during=minute.time_burst, after=minute.collect
+    )
     lags = sorted(minute.lags_ms)
     figures = {
         "other_p50_ms": report.percentile(outcome.wait_us, 0.5) / 1e3,
@@ -70,7 +75,9 @@ def _run_once(options: argparse.Namespace, count: int, python: str = sys.executa
         "define_s": minute.define_s,
         "flush_us": outcome.flush_us,
     }
-    return figures | ({"all_ms": lags[-1], "p50_ms": report.percentile(lags, 0.5)} if lags else {})
+    if lags:
+        figures |= {"all_ms": lags[-1], "p50_ms": report.percentile(lags, 0.5), "cpu_us": minute.cpu_s * 1e6 / count}
+    return figures
 
 
 class _Minute:
@@ -82,6 +89,7 @@ class _Minute:
         self._at_ms = 0
         self.lags_ms: list[float] = []
         self.define_s = 0.0
+        self.cpu_s = 0.0
 
     def prepare(self, broker: Broker) -> None:
         """Create the schedulers, and return one second before the next minute starts."""
@@ -94,13 +102,23 @@ class _Minute:
         self._at_ms = int((now + _MIN_LEAD_S) // 60 + 1) * 60_000
         time.sleep(self._at_ms / 1000 - _BEFORE_S - now)
 
+    def time_burst(self, broker: Broker) -> None:
+        """Record the engine's CPU time from just before the minute until every scheduler has fired.
+
+        This includes the jobs of the other queue. Use a low --rate to leave them out.
+        """
+        if not self._count:
+            return
+        time.sleep(max(0, self._at_ms / 1000 - _POLL_S - time.time()))
+        before, end = broker.cpu_s()["engine"], time.monotonic() + _TIMEOUT_S
+        while broker.counted(_FIRED) < self._count and time.monotonic() < end:
+            time.sleep(_POLL_S)
+        self.cpu_s = broker.cpu_s()["engine"] - before
+
     def collect(self, broker: Broker) -> None:
         """Record how late each scheduler fired, and check that it fired exactly once."""
         if not self._count:
             return
-        end = time.monotonic() + _TIMEOUT_S
-        while broker.counted(_FIRED) < self._count and time.monotonic() < end:
-            time.sleep(0.1)
         fired = self._fired(broker)
         times = Counter(name for name, _ in fired)
         assert len(times) == self._count, f"{self._count - len(times)} schedulers did not fire"

@@ -2,11 +2,15 @@
 # It starts the broker by default. The chart and the operator select the other programs.
 # Run this in the repository root: docker build --file images/Dockerfile --tag anvilmq .
 ARG BASE=docker.io/library/python:3.13-slim
+# An empty value skips compiling libSQL.
+ARG LIBSQL_LIBRARY=/opt/anvilmq/lib/libsql/libsqlite3.so.0
 
 FROM ${BASE} AS build
-ARG PIP_INDEX_URL=""
+ARG LIBSQL_LIBRARY
 WORKDIR /src
 COPY images/ images/
+RUN sh images/install.sh libsql "$LIBSQL_LIBRARY"
+ARG PIP_INDEX_URL=""
 COPY pyproject.toml requirements.lock ./
 RUN sh images/install.sh tools
 RUN python3 -m venv /opt/anvilmq && sh images/install.sh dependencies broker dashboard http operator postgres s3
@@ -14,11 +18,13 @@ COPY . .
 RUN sh images/install.sh package && install -d -m 770 /rootfs/data
 
 FROM ${BASE}
+ARG LIBSQL_LIBRARY
 # kopf needs LOGNAME because the user has no entry in /etc/passwd.
 # An empty PYTHONTZPATH makes Python use the pinned tzdata package instead of the system's time zones.
 ENV PATH=/opt/anvilmq/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/tmp LOGNAME=anvilmq \
     PYTHONSAFEPATH=1 PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 PYTHONTZPATH= PIP_NO_CACHE_DIR=1 \
-    ANVILMQ_DATA_DIR=/data ANVILMQ_GRPC_ADDRESS=[::]:50051 ANVILMQ_HTTP_ADDRESS=[::]:9090
+    ANVILMQ_DATA_DIR=/data ANVILMQ_GRPC_ADDRESS=[::]:50051 ANVILMQ_HTTP_ADDRESS=[::]:9090 \
+    ANVILMQ_LIBSQL_LIBRARY=${LIBSQL_LIBRARY}
 WORKDIR /app
 EXPOSE 50051 9090
 ENTRYPOINT ["anvilmq-broker"]

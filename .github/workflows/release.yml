@@ -59,6 +59,12 @@ jobs:
         images/push.sh "$REGISTRY" "$VERSION"
         --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
         --label "org.opencontainers.image.revision=$GITHUB_SHA"
+    - name: Push the chart
+      env:
+        GH_TOKEN: ${{ github.token }}
+      run: |
+        helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
+        helm push dist/anvilmq-chart-*.tgz "oci://$REGISTRY/charts"
     - name: Create the release
       env:
         GH_TOKEN: ${{ github.token }}

@@ -58,9 +58,13 @@ function useQueueApi({ Queue, Worker, FlowProducer }, connection, workerOptions)
   };
 }
 
-async function useGroupMq(autoBatch) {
-  const [{ Queue, Worker }, { default: Redis }] = await Promise.all([import("groupmq"), import("ioredis")]);
-  const queue = new Queue({ redis: new Redis(redisOptions), namespace: QUEUE, autoBatch });
+async function useGroupMqOnRedis(autoBatch) {
+  const [api, { default: Redis }] = await Promise.all([import("groupmq"), import("ioredis")]);
+  return useGroupMq(api, { redis: new Redis(redisOptions), autoBatch });
+}
+
+function useGroupMq({ Queue, Worker }, options) {
+  const queue = new Queue({ namespace: QUEUE, ...options });
   // GroupMQ requires a group, so each unordered job gets its own.
   const add = ([item]) => queue.add({ groupId: groupOf(item), data: item, maxAttempts: MAX_ATTEMPTS });
   return { add, grouped: add, work: (handler) => new Worker({ queue, handler, concurrency: config.concurrency }) };
@@ -104,10 +108,12 @@ async function useNats() {
 
 const retention = config.keep_completed ? { removeOnComplete: { count: config.keep_completed } } : {};
 const client = await {
-  anvilmq: async () => useQueueApi(await import("@anvilmq/client"), address),
+  anvilmq: async () => useQueueApi(await import("@anvilmq/client"), address, { prefetch: config.prefetch }),
+  "bullmq-layer": async () => useQueueApi(await import("@anvilmq/client/bullmq"), address),
+  "groupmq-layer": async () => useGroupMq(await import("@anvilmq/client/groupmq"), { connection: address }),
   bullmq: async () => useQueueApi(await import("bullmq"), redisOptions, retention),
-  groupmq: () => useGroupMq(false),
-  "groupmq-batched": () => useGroupMq(true),
+  groupmq: () => useGroupMqOnRedis(false),
+  "groupmq-batched": () => useGroupMqOnRedis(true),
   graphile: useGraphile,
   nats: useNats,
 }[library]();

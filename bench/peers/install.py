@@ -60,9 +60,10 @@ def server(program: str) -> str:
     return path
 
 
-def versions() -> str:
-    """Describe the peers' packages, and the servers that this run has used."""
+def versions(*names: str) -> str:
+    """Describe the named packages or else all of the peers' packages, and the servers that this run has used."""
     found = json.loads(node_script().with_name("package.json").read_text())["dependencies"] | _PYTHON_PEERS
+    found = {name: found[name] for name in names or found}
     for program in ("node", *sorted(_used_servers)):
         output = subprocess.check_output([program, "--version"], text=True)
         found[Path(program).name] = re.findall(r"\d+\.\d+\.\d+", output)[0]

@@ -46,10 +46,16 @@ class Peer(Server):
         return {self._pid: "engine"}
 
 
-def _with_node_client(directory: Path) -> Broker:
+def _with_node_client(library: str, directory: Path) -> Broker:
     install.node_client()
     broker = Broker(directory)
-    broker.client_command = _client_command("anvilmq", broker.url)
+    broker.client_command = _client_command(library, broker.url)
+    return broker
+
+
+def _with_package(directory: Path) -> Broker:
+    broker = Broker(directory)
+    broker.settings.pop("ANVILMQ_LIBSQL_LIBRARY", None)
     return broker
 
 
@@ -104,7 +110,12 @@ def _client_command(library: str, url: str) -> tuple[str, ...]:
 OURS = ("python", "node")
 SYSTEMS = {
     "python": System("AnvilMQ, Python", Broker),
-    "node": System("AnvilMQ, Node.js", _with_node_client),
+    "node": System("AnvilMQ, Node.js", partial(_with_node_client, "anvilmq")),
+    "package": System("AnvilMQ, libsql package", _with_package),
+    "bullmq-layer": System("AnvilMQ, BullMQ layer", partial(_with_node_client, "bullmq-layer"), modes=_BULK),
+    "groupmq-layer": System(
+        "AnvilMQ, GroupMQ layer", partial(_with_node_client, "groupmq-layer"), modes=(*_SINGLE, "grouped")
+    ),
     "stubs": System("AnvilMQ, stubs only", _with_stubs, 5_000, ("add", "rate")),
     "bullmq": System("BullMQ", partial(_on_redis, "bullmq", "everysec"), modes=(*_BULK, "flow")),
     "bullmq-always": System("BullMQ, always", partial(_on_redis, "bullmq", "always"), modes=(*_BULK, "flow")),

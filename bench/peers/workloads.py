@@ -30,17 +30,28 @@ _BULLMQ = ("bullmq", "bullmq-always")
 _OPEN_LOOP_S = 5
 
 WORKLOADS = {
-    "sequential": Workload("One add at a time, 2 clients", _SEQUENTIAL, (*_BULLMQ, *_OTHERS, "stubs", "baseline")),
+    "sequential": Workload("One add at a time, 2 clients", _SEQUENTIAL, (*_BULLMQ, *_OTHERS, "stubs")),
     "blocking": Workload(
         "One blocking add at a time, 2 clients",
         replace(_SEQUENTIAL, mode="blocking"),
-        ("bullmq-always", "celery", "dramatiq", "baseline"),
+        ("bullmq-always", "celery", "dramatiq"),
     ),
     "single": Workload(
         "Single adds, 64 in flight, 2 clients",
         replace(_ONE_PAIR, inflight=64),
-        (*_BULLMQ, "groupmq", *_OTHERS, "stubs", "baseline"),
+        (*_BULLMQ, "groupmq", *_OTHERS, "stubs"),
         ("rate", "p99_ms"),
+    ),
+    "web": Workload(
+        "16 processes that each wait for every add",
+        replace(_ONE_PAIR, jobs=4_800, producers=16, warm_up=64),
+        ("bullmq-always",),
+        ("add_rate", "p50_ms"),
+    ),
+    "drain": Workload(
+        "A backlog and a worker with one slot",
+        replace(_ONE_PAIR, jobs=2_000, inflight=64, concurrency=1, prefetch=0, warm_up=0, drain=True),
+        ("bullmq-layer", "groupmq-layer", "bullmq-always", "groupmq-always"),
     ),
     "single-8": Workload("Single adds, 64 in flight, 8 clients", replace(_FOUR_PAIRS, inflight=16), ("bullmq",)),
     "single-deep": Workload(
@@ -63,7 +74,7 @@ WORKLOADS = {
         f"rate-{rate}": Workload(
             f"{rate:,} jobs per second, 8 clients",
             replace(_FOUR_PAIRS, mode="rate", rate=rate, jobs=rate * _OPEN_LOOP_S, concurrency=16),
-            ("bullmq-always", "baseline") if rate == 400 else ("bullmq-always",),
+            ("bullmq-always",),
             ("p99_ms", "cpu_us"),
         )
         for rate in (250, 350, 400, 2_000)
@@ -71,7 +82,7 @@ WORKLOADS = {
     "latency": Workload(
         "One job every 10 ms, 2 clients",
         replace(_ONE_PAIR, mode="rate", rate=100, jobs=300, concurrency=16),
-        ("bullmq-always", "graphile", "nats-always", "stubs", "baseline"),
+        ("bullmq-always", "graphile", "nats-always", "stubs"),
         ("p50_ms", "cpu_us"),
     ),
     "memory": Workload(
@@ -84,6 +95,8 @@ WORKLOADS = {
 
 COLUMNS = [
     report.Column("rate", "jobs/s"),
+    report.Column("add_rate", "adds/s"),
+    report.Column("commits", "commits/job", 2),
     report.Column("p50_ms", "p50 ms", 1),
     report.Column("p99_ms", "p99 ms", 1),
     report.Column("slope", "backlog growth/s", 1),
@@ -102,11 +115,14 @@ def figures(load: Load, outcome: Outcome) -> dict[str, float]:
     cpu = {part: outcome.cpu_us(part) for part in outcome.cpu_s}
     measured = {
         "rate": outcome.rate,
+        "add_rate": outcome.jobs / outcome.add_seconds,
         "p50_ms": report.percentile(outcome.wait_us, 0.5) / 1e3,
         "p99_ms": report.percentile(outcome.wait_us, 0.99) / 1e3,
         "cpu_us": sum(cpu.values()),
         **cpu,
     }
+    if outcome.commits:
+        measured["commits"] = outcome.commits / outcome.jobs
     if load.rate:
         measured["slope"] = open_loop.slope(outcome.backlog, load.jobs / load.rate)
     if load.groups:

@@ -13,6 +13,8 @@ image:
   digest: ""
   # Pull policy: Always, IfNotPresent or Never.
   pullPolicy: IfNotPresent
+  # Accept an image that appears to belong to an earlier release, such as an old tag that you have pushed again.
+  skipVersionCheck: false
 
 # Secrets in the release namespace that are used to pull the operator image, such as [{name: registry}].
 imagePullSecrets: []

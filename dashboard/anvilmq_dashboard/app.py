@@ -33,6 +33,7 @@ def create_app(sessions: Sessions, allowed_hosts: Sequence[str] = (), base_path:
             route("/errors", errors.index),
             route("/flows", flows.index),
             route("/flows/{id}", flows.show),
+            route("/approvals", flows.approvals),
             route("/schedulers", schedulers.index),
             route("/scheduler", schedulers.show),
             route("/groups", groups.index),

@@ -13,9 +13,9 @@ spec:
     helm:
       releaseName: anvilmq
       valuesObject:
-        # Push this image with: IMAGES=anvilmq images/push.sh registry.example.com 0.2.0
-        image: {repository: registry.example.com/anvilmq, tag: "0.2.0"}
-        brokerImage: {repository: registry.example.com/anvilmq, tag: "0.2.0"}
+        # The tag defaults to the chart's appVersion. Push the image with that tag before each upgrade.
+        image: {repository: registry.example.com/anvilmq}
+        brokerImage: {repository: registry.example.com/anvilmq}
   destination: {server: "https://kubernetes.default.svc", namespace: anvilmq-system}
   syncPolicy:
     automated: {prune: true, selfHeal: true}

@@ -1,11 +1,15 @@
 # The broker under its own name. The build stage matches images/Dockerfile, so the two share their cached layers.
 # Run this in the repository root: docker build --file images/broker/Dockerfile --tag anvilmq-broker .
 ARG BASE=docker.io/library/python:3.13-slim
+# An empty value skips compiling libSQL.
+ARG LIBSQL_LIBRARY=/opt/anvilmq/lib/libsql/libsqlite3.so.0
 
 FROM ${BASE} AS build
-ARG PIP_INDEX_URL=""
+ARG LIBSQL_LIBRARY
 WORKDIR /src
 COPY images/ images/
+RUN sh images/install.sh libsql "$LIBSQL_LIBRARY"
+ARG PIP_INDEX_URL=""
 COPY pyproject.toml requirements.lock ./
 RUN sh images/install.sh tools
 RUN python3 -m venv /opt/anvilmq && sh images/install.sh dependencies broker dashboard http operator postgres s3
@@ -13,10 +17,12 @@ COPY . .
 RUN sh images/install.sh package && install -d -m 770 /rootfs/data
 
 FROM ${BASE}
+ARG LIBSQL_LIBRARY
 # An empty PYTHONTZPATH makes Python use the pinned tzdata package instead of the system's time zones.
 ENV PATH=/opt/anvilmq/bin:/usr/local/bin:/usr/bin:/bin HOME=/tmp LOGNAME=anvilmq \
     PYTHONSAFEPATH=1 PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 PYTHONTZPATH= \
-    ANVILMQ_DATA_DIR=/data ANVILMQ_GRPC_ADDRESS=[::]:50051 ANVILMQ_HTTP_ADDRESS=[::]:9090
+    ANVILMQ_DATA_DIR=/data ANVILMQ_GRPC_ADDRESS=[::]:50051 ANVILMQ_HTTP_ADDRESS=[::]:9090 \
+    ANVILMQ_LIBSQL_LIBRARY=${LIBSQL_LIBRARY}
 EXPOSE 50051 9090
 ENTRYPOINT ["anvilmq-broker"]
 # A new volume inherits the owner and mode of /data. Group 0 gives access to a container that runs with --user UID.

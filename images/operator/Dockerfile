@@ -1,11 +1,15 @@
 # The operator under its own name. The build stage matches images/Dockerfile, so the two share their cached layers.
 # Run this in the repository root: docker build --file images/operator/Dockerfile --tag anvilmq-operator .
 ARG BASE=docker.io/library/python:3.13-slim
+# An empty value skips compiling libSQL.
+ARG LIBSQL_LIBRARY=/opt/anvilmq/lib/libsql/libsqlite3.so.0
 
 FROM ${BASE} AS build
-ARG PIP_INDEX_URL=""
+ARG LIBSQL_LIBRARY
 WORKDIR /src
 COPY images/ images/
+RUN sh images/install.sh libsql "$LIBSQL_LIBRARY"
+ARG PIP_INDEX_URL=""
 COPY pyproject.toml requirements.lock ./
 RUN sh images/install.sh tools
 RUN python3 -m venv /opt/anvilmq && sh images/install.sh dependencies broker dashboard http operator postgres s3

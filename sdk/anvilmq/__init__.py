@@ -19,6 +19,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from anvilmq._version import __version__ as __version__
     from anvilmq.app import Anvil as Anvil
+    from anvilmq.approvals import Approval as Approval
+    from anvilmq.approvals import Decision as Decision
     from anvilmq.bulk import BulkResult as BulkResult
     from anvilmq.context import Job as Job
     from anvilmq.context import current_job as current_job
@@ -83,6 +85,7 @@ if TYPE_CHECKING:
 _MODULES = {
     "_version": ("__version__",),
     "app": ("Anvil",),
+    "approvals": ("Approval", "Decision"),
     "bulk": ("BulkResult",),
     "context": ("Job", "current_job"),
     "deduplication": ("debounce", "keep_last_if_active", "simple", "throttle"),

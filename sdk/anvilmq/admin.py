@@ -527,6 +527,23 @@ class Admin:
         """Return a page of flows, newest first."""
         return await self._call(flow.ListFlowsResponse, request, timeout_s, BULK_S)
 
+    async def list_approvals(
+        self, request: flow.ListApprovalsRequest, *, timeout_s: float | None = None
+    ) -> flow.ListApprovalsResponse:
+        """Return a page of the steps that are waiting for a decision, newest flow first."""
+        return await self._call(flow.ListApprovalsResponse, request, timeout_s, BULK_S)
+
+    async def decide_approval(
+        self, request: flow.DecideApprovalRequest, *, timeout_s: float | None = None
+    ) -> flow.DecideApprovalResponse:
+        """Approve or reject a step. The call is safe to retry.
+
+        Raises:
+            JobStateConflict: The step has the opposite decision, has ended without one, or has been retried.
+            SignalExists: The step was approved with another value.
+        """
+        return await self._call(flow.DecideApprovalResponse, request, timeout_s)
+
     async def retry_flow(
         self, request: flow.RetryFlowRequest, *, timeout_s: float | None = None
     ) -> flow.RetryFlowResponse:

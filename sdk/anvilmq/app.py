@@ -396,6 +396,8 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         max_jobs: int | None = None,
         max_memory: int | str | None = None,
         max_hung: int = DEFAULT_MAX_HUNG,
+        max_jobs_per_child: int | None = None,
+        max_memory_per_child: int | str | None = None,
     ) -> Worker:
         """Create a worker for this app's jobs. See `Worker` for the arguments.
 
@@ -417,4 +419,6 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
             max_jobs=max_jobs,
             max_memory=max_memory,
             max_hung=max_hung,
+            max_jobs_per_child=max_jobs_per_child,
+            max_memory_per_child=max_memory_per_child,
         )

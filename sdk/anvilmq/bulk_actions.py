@@ -112,7 +112,7 @@ class BulkActions:
 
         Args:
             reason: A message of up to 1 KiB to store with each job.
-            force: Skip or stop the compensation of durable handlers.
+            force: Skip or stop clean-up steps and the compensation of durable handlers.
             **options: See `FilterOptions`.
         """
         return await self._run_action(

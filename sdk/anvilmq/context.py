@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar, cast, overload
 
 import msgspec
 
-from anvilmq import flows
+from anvilmq import durations, flows
 from anvilmq._codec import option_values
 from anvilmq._jobs import flow_calls
 from anvilmq._jobs.attempts import Attempt, Cause
@@ -22,6 +22,7 @@ from anvilmq._producer.running_job import RUNNING_JOB
 from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq._transport.routines import Routine, drive, drive_sync
 from anvilmq.admin import CALL_S
+from anvilmq.durations import Duration
 from anvilmq.flows import Child
 from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import types_pb2
@@ -283,6 +284,22 @@ class Job(DurableCalls):
         """
         if (cause := self._attempt.cause) is not None:
             raise Interrupted(cause, self._attempt.cause_text)
+
+    def kill_after(self, timeout: Duration) -> None:
+        """Have the worker kill this handler's process if the attempt is still running after the timeout.
+
+        Unlike `attempt_timeout`, the handler chooses this limit, and gets no time to clean up. The attempt fails with a
+        `HandlerCrashed` error whose `__cause__` is a `TimeoutError`.
+
+        Args:
+            timeout: The time from now. It replaces the timeout of an earlier call.
+
+        Raises:
+            RuntimeError: The handler does not run with process isolation.
+        """
+        if (request_kill := getattr(self._attempt.reports, "kill_after", None)) is None:
+            raise RuntimeError('kill_after needs a child process. Define the job with isolation="process".')
+        request_kill(self._attempt, durations.parse_s(timeout))
 
     @property
     def failed_children(self) -> int:

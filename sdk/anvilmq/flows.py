@@ -7,11 +7,12 @@ from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
-from anvilmq import _codec, errors
+from anvilmq import _codec, approvals, errors
 from anvilmq._jobs import flow_calls
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import JobType
 from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq.approvals import Decision
 from anvilmq.durations import Duration
 from anvilmq.handles import Handle, SentSignal, State, Wait, state_of
 from anvilmq.options import OnFailure
@@ -38,6 +39,7 @@ class Node(msgspec.Struct, frozen=True):
         pending_children: The number of children that the job is waiting for.
         child_count: The total number of direct children.
         children: The child nodes. The list is shorter than `child_count` if the tree was truncated.
+        decision: For a step that was approved or rejected, who decided and when.
     """
 
     key: str
@@ -52,6 +54,7 @@ class Node(msgspec.Struct, frozen=True):
     pending_children: int
     child_count: int
     children: list[Node]
+    decision: Decision | None = None
 
     def walk(self) -> Iterator[Node]:
         """Yield this node and its descendants, with each parent before its children."""
@@ -137,12 +140,32 @@ class FlowHandle(Generic[R]):
         return self.root.why_sync()
 
     async def signal(self, name: str, value: object = True) -> SentSignal:
-        """Send a signal to the flow, for example to approve a step. See `Anvil.signal`."""
+        """Send a signal to the flow. See `Anvil.signal`."""
         return await self.root.signal(name, value)
 
     def signal_sync(self, name: str, value: object = True) -> SentSignal:
         """Blocking version of `signal`, for code that is not running in an event loop."""
         return self.root.signal_sync(name, value)
+
+    async def approve(self, step: str, value: object = True) -> Decision:
+        """Approve a signal step by name, even before it starts. See `Approval.approve`."""
+        return await self._client.run(approvals.decide, self.id, step, approvals.approving(value))
+
+    def approve_sync(self, step: str, value: object = True) -> Decision:
+        """Blocking version of `approve`, for code that is not running in an event loop."""
+        forbid_on_loop("approve")
+        return self._client.run(approvals.decide, self.id, step, approvals.approving(value)).result()
+
+    async def reject(self, step: str, reason: str = "") -> Decision:
+        """Reject a signal step by name, even before it starts. See `Approval.reject`."""
+        return await self._client.run(approvals.decide, self.id, step, pb.DecideApprovalRequest(reject_reason=reason))
+
+    def reject_sync(self, step: str, reason: str = "") -> Decision:
+        """Blocking version of `reject`, for code that is not running in an event loop."""
+        forbid_on_loop("reject")
+        return self._client.run(
+            approvals.decide, self.id, step, pb.DecideApprovalRequest(reject_reason=reason)
+        ).result()
 
     async def tree(self, *, depth: int | None = None, max_children: int | None = None) -> FlowTree:
         """Return a snapshot of the flow's jobs.
@@ -166,7 +189,7 @@ class FlowHandle(Generic[R]):
 
         Args:
             reason: A message of up to 1 KiB to store with the jobs.
-            force: Skip or stop the compensation of durable handlers.
+            force: Skip or stop clean-up steps and the compensation of durable handlers.
 
         Returns:
             The number of jobs cancelled or asked to stop. It can be too low if the request had to be retried.
@@ -290,6 +313,7 @@ def _node(tree: pb.FlowTree) -> Node:
         pending_children=job.pending_children,
         child_count=job.child_count,
         children=[_node(child) for child in tree.children],
+        decision=approvals.read_decision(tree.decision) if tree.HasField("decision") else None,
     )
 
 

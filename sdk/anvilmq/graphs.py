@@ -11,6 +11,9 @@ Attributes:
     run_id: In a template or a scheduled flow, the flow's ID.
     run_time: In a template or a scheduled flow, the time of the run in ISO 8601 format.
     run_date: In a template or a scheduled flow, the date of the run in the schedule's time zone.
+    flow_state: In a clean-up step, "completed", "failed" or "cancelled".
+    flow_error: In a clean-up step, a sentence that explains why the flow did not complete, or None.
+    flow_errors: In a clean-up step, a list with the `step` and the `error` of each step that failed the flow.
 """
 
 from __future__ import annotations
@@ -38,6 +41,9 @@ item: Final = Reference("item")
 run_id: Final = Reference("run.id")
 run_time: Final = Reference("run.time")
 run_date: Final = Reference("run.date")
+flow_state: Final = Reference("flow.state")
+flow_error: Final = Reference("flow.error")
+flow_errors: Final = Reference("flow.errors")
 
 
 def param(name: str) -> Reference:
@@ -71,6 +77,45 @@ class Step:
         """The step's result. A step that uses it depends on this one, and is skipped unless this one completes."""
         return Reference(f"steps.{self.name}.result")
 
+    @property
+    def optional_result(self) -> Reference:
+        """Like `result`, but None if the step did not complete or the result lacks an indexed field."""
+        return Reference(f"steps.{self.name}.result?")
+
+    @property
+    def state(self) -> Reference:
+        """How the step finished: "completed", "failed", "cancelled", "skipped" or "removed"."""
+        return Reference(f"steps.{self.name}.state")
+
+    @property
+    def error(self) -> Reference:
+        """Why the step did not complete, or None if it did."""
+        return Reference(f"steps.{self.name}.error")
+
+    @property
+    def items(self) -> Reference:
+        """For a loop, a list with the `item`, `state`, `result` and `error` of each item."""
+        return Reference(f"steps.{self.name}.items")
+
+
+class Template:
+    """A stored template with its parameters. Pass it to `Graph.step` or `Job.call`.
+
+    Args:
+        name: The template's name. See `Anvil.store_template`.
+        params: Its parameters. In a step, they can contain references.
+    """
+
+    def __init__(self, name: str, params: Mapping[str, Any] | None = None) -> None:
+        self.name, self.params = name, dict(params or {})
+        self._specs: dict[str, Spec[Any]] = {}
+
+    def __repr__(self) -> str:
+        return f"<template {self.name}>"
+
+    def _put(self, node: types_pb2.FlowNode, specs: Sequence[Spec[Any]]) -> None:
+        node.template.name, node.template.parameters_json = self.name, _codec.encode(self.params)[0].decode()
+
 
 class StepConditions(TypedDict, total=False):
     """Options that decide whether and when a step runs.
@@ -95,10 +140,13 @@ class StepOptions(StepConditions, SpecOptions, total=False):
     Attributes:
         for_each: Run the job once per item of this list or reference. The step's result is the list of their results.
         parallelism: Maximum number of items to run at a time. By default, there is no limit.
+        max_failures: How many items can fail without failing the step, whose result then omits them. One more failure
+            skips the items that have not started. By default, every item runs and any failure fails the step.
     """
 
     for_each: Reference | Sequence[Any]
     parallelism: int
+    max_failures: int
 
 
 class Graph:
@@ -110,28 +158,38 @@ class Graph:
         name: The job name under which the flow is listed.
         idempotency_key: Adding the same graph again with this key returns the existing flow.
         labels: Labels for the flow's root job.
+        timeout: Cancel the steps and fail the flow if they have not finished within this time. Clean-up still runs.
+        finally_timeout: The time limit of the clean-up steps. Defaults to one hour.
     """
 
     def __init__(
-        self, name: str = "flow", *, idempotency_key: str | None = None, labels: Mapping[str, str] | None = None
+        self,
+        name: str = "flow",
+        *,
+        idempotency_key: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        timeout: Duration | None = None,
+        finally_timeout: Duration | None = None,
     ) -> None:
         self.name = name
         self._root = types_pb2.JobSpec()
         options.apply(self._root, {"idempotency_key": idempotency_key, "labels": labels})
         self._steps: dict[str, types_pb2.Step] = {}
         self._specs: dict[str, Spec[Any]] = {}
+        self._cleanups: set[str] = set()
+        self._timeouts_ms = _limit_ms(timeout), _limit_ms(finally_timeout)
 
     def __repr__(self) -> str:
         return f"<graph {self.name}: {', '.join(self._steps)}>"
 
     def step(
-        self, name: str, job: JobRef[Any, Any] | Spec[Any], args: Any = None, **options: Unpack[StepOptions]
+        self, name: str, job: JobRef[Any, Any] | Spec[Any] | Template, args: Any = None, **options: Unpack[StepOptions]
     ) -> Step:
-        """Add a step that runs a job.
+        """Add a step that runs a job or a template.
 
         Args:
             name: A unique name of up to 63 letters, digits, underscores and hyphens.
-            job: The job's definition, or a spec that already has its payload and options.
+            job: The job's definition, a spec that already has its payload and options, or a `Template`.
             args: The payload. References can appear anywhere in dictionaries, lists, dataclasses and structs. The
                 payload of a step with `for_each` defaults to the item.
             **options: When the step runs, and the options of its job. See `StepOptions`.
@@ -147,9 +205,34 @@ class Graph:
             message.for_each_json = references.encode(for_each)[0].decode()
             args = item if args is None and isinstance(job, JobRef) else args
         message.parallelism = remaining.pop("parallelism", 0)
-        self._specs[name] = _to_spec(job, args, remaining)
+        if (max_failures := remaining.pop("max_failures", None)) is not None:
+            message.max_failures = max_failures
+        if not isinstance(job, Template):
+            self._specs[name] = _to_spec(job, args, remaining)
+        elif args is not None or remaining:
+            raise TypeError("a template step has no payload or job options. Pass the parameters to Template instead.")
+        else:
+            message.template.name, message.template.parameters_json = (
+                job.name,
+                references.encode(job.params)[0].decode(),
+            )
         self._steps[name] = message
         return Step(name)
+
+    def finally_step(
+        self, name: str, job: JobRef[Any, Any] | Spec[Any] | Template, args: Any = None, **options: Unpack[StepOptions]
+    ) -> Step:
+        """Add a clean-up step, which runs after all others, even if they fail, time out or are cancelled.
+
+        Args:
+            name: A name that is unique among all of the graph's steps.
+            job: The same as for `step`.
+            args: The payload. It can also use `flow_state`, `flow_error` and `flow_errors`.
+            **options: The same as for `step`, except that `run_if` considers only other clean-up steps.
+        """
+        step = self.step(name, job, args, **options)
+        self._cleanups.add(name)
+        return step
 
     def signal(self, name: str, *, timeout: Duration | None = None, **options: Unpack[StepConditions]) -> Step:
         """Add a step that completes when the flow receives the signal with this name, such as an approval.
@@ -165,9 +248,7 @@ class Graph:
         message = self._new_step(name, remaining)
         if remaining:
             raise TypeError(f"unknown option {next(iter(remaining))!r} for a signal step")
-        message.signal.CopyFrom(
-            types_pb2.StepSignal(timeout_ms=0 if timeout is None else max(1, durations.parse_ms(timeout)))
-        )
+        message.signal.CopyFrom(types_pb2.StepSignal(timeout_ms=_limit_ms(timeout)))
         self._steps[name] = message
         return Step(name)
 
@@ -198,13 +279,18 @@ class Graph:
         """Fill in the root of a request. `specs` are those in `_specs`, after middleware has added its headers."""
         node.graph.name, node.graph.idempotency_key = self.name, self._root.idempotency_key
         node.graph.labels.update(self._root.labels)
+        node.graph.timeout_ms, node.graph.finally_timeout_ms = self._timeouts_ms
         jobs = dict(zip(self._specs, specs, strict=True))
         for name, message in self._steps.items():
-            step = node.graph.steps.add()
+            step = (node.graph.finally_steps if name in self._cleanups else node.graph.steps).add()
             step.CopyFrom(message)
             if name in jobs:
                 step.job.MergeFromString(jobs[name].job.spec)
                 step.job.data = jobs[name].job.data
+
+
+def _limit_ms(timeout: Duration | None) -> int:
+    return 0 if timeout is None else max(1, durations.parse_ms(timeout))
 
 
 def _to_spec(job: JobRef[Any, Any] | Spec[Any], args: Any, options: dict[str, Any]) -> Spec[Any]:

@@ -179,7 +179,7 @@ class Handle(Generic[R]):
 
         Args:
             reason: A message of up to 1 KiB to store with the job.
-            force: Skip or stop the compensation of a handler that has called `Job.compensate_on_cancel`.
+            force: Skip or stop clean-up steps, and the compensation that `Job.compensate_on_cancel` enables.
 
         Returns:
             The job's state after the call. A job stays unfinished until its worker has stopped it, or has compensated.

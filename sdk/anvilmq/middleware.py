@@ -49,15 +49,20 @@ class Middleware:
         """
         return _as_async(self.attempt(job))
 
-    def attempt_killed(self, job: Job, error: Exception) -> None:
+    def attempt_killed(self, job: Job, error: Exception) -> Exception | None:
         """Handle an isolated attempt whose process ended before it could leave `attempt`.
 
-        This runs in the worker's own process, and cannot change the outcome. Exceptions are logged.
+        This runs in the worker's own process. Exceptions are logged.
 
         Args:
             job: The job. Its `cause` is set if the worker killed the process, and None if the process crashed.
             error: A `HandlerCrashed` error, with the child's stack as a note if it is known.
+
+        Returns:
+            An exception that ends the attempt as though the handler had raised it, such as `Fail`. It is ignored if
+            the job has a `cause`. With None, the attempt fails and is retried.
         """
+        return None
 
     def outbox_poll(self) -> AbstractContextManager[object]:
         """Wrap one poll of an outbox relay, for example to keep its frequent queries out of traces."""

@@ -60,10 +60,13 @@ class Pool(msgspec.Struct, frozen=True):
     Attributes:
         queues: From 1 to 64 queue names. A queue can belong to only one pool.
         concurrency: The maximum number of jobs that run at once.
+        detached: Whether the work runs outside the worker, as pods do. This tells the broker that the jobs did not cause
+            the worker's crashes, so that it restarts them together, and up to 100 times.
     """
 
     queues: tuple[str, ...]
     concurrency: int = 8
+    detached: bool = False
 
     def __post_init__(self) -> None:
         if self.concurrency < 1:
@@ -102,6 +105,8 @@ class Worker:
             "512Mi". A child process that exceeds it is replaced after its job.
         max_hung: How many handlers can keep running after a timeout or a lost lease without counting toward
             `concurrency`. `/healthz` fails while there are more.
+        max_jobs_per_child: Replace a child process after this many attempts.
+        max_memory_per_child: Replace a child process after a job if it exceeds this size. Defaults to `max_memory`.
 
     Raises:
         ValueError: There are no queues to serve, or a limit is out of range.
@@ -124,15 +129,21 @@ class Worker:
         max_jobs: int | None = None,
         max_memory: int | str | None = None,
         max_hung: int = DEFAULT_MAX_HUNG,
+        max_jobs_per_child: int | None = None,
+        max_memory_per_child: int | str | None = None,
     ) -> None:
-        for option, value, least in (("prefetch", prefetch, 0), ("max_jobs", max_jobs, 1), ("max_hung", max_hung, 0)):
+        for option, value, least in (
+            ("prefetch", prefetch, 0),
+            ("max_jobs", max_jobs, 1),
+            ("max_hung", max_hung, 0),
+            ("max_jobs_per_child", max_jobs_per_child, 1),
+        ):
             if value is not None and value < least:
                 raise ValueError(f"{option} must be at least {least}, got {value}")
         check_isolation(isolation)
-        try:
-            self._recycling = Recycling(max_jobs, None if max_memory is None else parse_memory(max_memory))
-        except ValueError as error:
-            raise option_error("max_memory", error) from error
+        self._recycling = Recycling(max_jobs, _bytes("max_memory", max_memory))
+        self._child_jobs = max_jobs_per_child
+        self._child_memory = _bytes("max_memory_per_child", max_memory_per_child) or self._recycling.max_memory
         self.id = _new_worker_id()
         self.pools = _pools(queues or ([] if pools else [job.queue for job in app.registry]), concurrency, pools)
         self._app = app
@@ -208,7 +219,7 @@ class Worker:
             middleware=[type(middleware).__name__ for middleware in self._app.middleware],
             log_level=logging.getLogger().level,
         )
-        return ProcessPool(setup, count, self._recycling.max_memory, self._app.middleware)
+        return ProcessPool(setup, count, self._child_memory, self._app.middleware, self._child_jobs)
 
     def _create_runtime(self) -> WorkerRuntime:
         served = dict.fromkeys(queue for pool in self.pools for queue in pool.queues)
@@ -218,7 +229,7 @@ class Worker:
                 _ = job.payload_type  # Report unresolvable annotations now instead of on every attempt.
         client = self._app.client
         pools = [
-            Slots(number, pool.queues, pool.concurrency, self._prefetch)
+            Slots(number, pool.queues, pool.concurrency, self._prefetch, detached=pool.detached)
             for number, pool in enumerate(self.pools, start=1)
         ]
         if count := self._router.initial_processes(pools):
@@ -372,6 +383,13 @@ def find_strange_queues(jobs: Registry, asked: Iterable[str], app: str = "the ap
     return len(unknown) == len(
         asked
     ), f"{app} has no handlers for queue {', '.join(unknown)}. Known queues: {', '.join(known)}"
+
+
+def _bytes(option: str, size: int | str | None) -> int | None:
+    try:
+        return None if size is None else parse_memory(size)
+    except ValueError as error:
+        raise option_error(option, error) from error
 
 
 def _new_worker_id() -> str:

@@ -7,12 +7,15 @@ from collections.abc import Iterator
 from typing import Any
 
 from anvilmq_broker.domain.flows import graph
+from anvilmq_broker.domain.flows.parameters import Parameter
+from anvilmq_broker.domain.messages.approvals import DecideApproval, ListApprovals
 from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, FlowTree, GetFlow, NewNode
+from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, FlowTree, GetFlow, ListFlows, NewNode
 from anvilmq_broker.domain.messages.jobs import DeleteJob, JobRecord, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
+from anvilmq_broker.domain.messages.templates import DeleteTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.state import FinishReason
 from anvilmq_broker.gateway import limits
 from anvilmq_broker.gateway.convert.graphs import parse_graph
@@ -30,11 +33,13 @@ _SKIPS: dict[int, str] = {
 def step(name: str, *depends_on: str, data: Any = None, **options: Any) -> types_pb2.Step:
     """Build a step whose job has the step's name and one attempt.
 
-    The options are `signal` (a timeout), `for_each`, `when` (a value and a list), `job` (JobSpec fields) and the
-    fields of Step.
+    The options are `signal` (a timeout), `for_each`, `when` (a value and a list), `job` (JobSpec fields),
+    `template` (a name, whose parameters are the data) and the fields of Step.
     """
     if "signal" in options:
         options["signal"] = {"timeout_ms": options["signal"]}
+    elif "template" in options:
+        options["template"] = {"name": options["template"], "parameters_json": json.dumps(data or {})}
     else:
         payload = b"" if data is None else json.dumps(data).encode()
         defaults = {"queue": bundles.QUEUE, "name": name, "data": payload, "policy": {"max_attempts": 1}}
@@ -52,20 +57,29 @@ def root(*steps: types_pb2.Step, **fields: Any) -> types_pb2.FlowNode:
     return types_pb2.FlowNode(graph=types_pb2.Graph(steps=steps, **fields))
 
 
-def template_nodes(*steps: types_pb2.Step) -> list[NewNode]:
+def template_nodes(*steps: types_pb2.Step, **fields: Any) -> list[NewNode]:
     """Parse steps without compiling them."""
     bounds = limits.Limits()
-    return parse_graph(root(*steps), "root", lambda spec: parse_job_spec(spec, bounds, in_flow=True), bounds)
+    return parse_graph(
+        root(*steps, **fields), "root", lambda spec, **_: parse_job_spec(spec, bounds, in_flow=True), bounds
+    )
 
 
-def compiled_nodes(*steps: types_pb2.Step) -> list[NewNode]:
-    nodes = template_nodes(*steps)
+def compiled_nodes(*steps: types_pb2.Step, **fields: Any) -> list[NewNode]:
+    nodes = template_nodes(*steps, **fields)
     assert graph.check(nodes, None, "root") is None
     return [graph.compile_step(node, {}) for node in nodes]
 
 
-def add_graph(store: StoreDriver, *steps: types_pb2.Step) -> RunningGraph:
-    added = store.send(AddFlows([compiled_nodes(*steps)]))
+def store_template(store: StoreDriver, name: str, *steps: types_pb2.Step, params: Any = (), **fields: Any) -> Any:
+    """Store a graph as a template whose parameters, given by name, are required integers."""
+    return store.send(
+        UpsertTemplate(name, TemplateSpec(template_nodes(*steps, **fields), [Parameter(one, 2) for one in params]))
+    )
+
+
+def add_graph(store: StoreDriver, *steps: types_pb2.Step, **fields: Any) -> RunningGraph:
+    added = store.send(AddFlows([compiled_nodes(*steps, **fields)]))
     assert isinstance(added, AddedFlows), added
     return RunningGraph(store, added.roots[0])
 
@@ -79,24 +93,31 @@ def run_deferred_work(store: StoreDriver) -> int:
     return count
 
 
+def state_of(job: JobRecord) -> str:
+    """Return a node's state in lowercase, with the two kinds of skip as states of their own."""
+    return _SKIPS.get(job.finish_reason, job.state.name.lower())
+
+
 def _key(tree: FlowTree) -> str:
     assert tree.job.node is not None
     return tree.job.node.key
 
 
 class RunningGraph:
-    """A stored graph. Nodes are addressed as "step" or "step/item", and the root as ""."""
+    """A stored graph. Nodes are addressed as "step", "step/item" and so on, and the root as ""."""
 
     def __init__(self, store: StoreDriver, ref: JobRef) -> None:
         self.store = store
         self.ref = ref
 
     def records(self) -> dict[str, JobRecord]:
-        tree: FlowTree = self.store.query(GetFlow(self.ref, max_children=1_000)).root
-        records = {"": tree.job}
-        for child in tree.children:
-            records[_key(child)] = child.job
-            records |= {f"{_key(child)}/{_key(item)}": item.job for item in child.children}
+        tree: FlowTree = self.store.query(GetFlow(self.ref, depth=100, max_children=1_000)).root
+        records, level = dict[str, JobRecord](), {"": tree}
+        while level:
+            records |= {path: node.job for path, node in level.items()}
+            level = {
+                f"{path}/{_key(child)}".lstrip("/"): child for path, node in level.items() for child in node.children
+            }
         return records
 
     def __getitem__(self, path: str) -> JobRef:
@@ -106,8 +127,7 @@ class RunningGraph:
         return self.store.job(self[path])
 
     def states(self) -> dict[str, str]:
-        """Return the lowercase state of each node, with the two kinds of skip as states of their own."""
-        return {path: _SKIPS.get(job.finish_reason, job.state.name.lower()) for path, job in self.records().items()}
+        return {path: state_of(job) for path, job in self.records().items()}
 
     def result(self, path: str = "") -> Any:
         return json.loads(self.job(path).result)
@@ -144,8 +164,24 @@ def workload(store: StoreDriver) -> Iterator[str]:
     for result in (b"[1, 2]", b"1", b"2"):
         store.settle(bundles.complete(store.start("graphs"), result))
     graph.job("approve")
-    graph.signal("approve")
+    store.query(ListApprovals(include_data=True))
+    store.query(ListFlows(awaiting_approval=True))
+    store.send(DecideApproval(graph.ref, "approve", True))
     yield "run a graph"
     store.send(RetryJob(graph["list"]))
     store.send(DeleteJob(graph.ref))
     yield "retry and delete a graph"
+    report = step("report", data="$(flow.state)", job=job)
+    store_template(store, "nested", step("inner", job=job), finally_steps=[report])
+    graph = add_graph(store, step("each", template="nested", for_each=[1]))
+    for _ in range(2):
+        store.settle(bundles.complete(store.start("graphs"), b"1"))
+    yield "run a nested template"
+    store.send(RetryJob(graph["each"]))
+    store.send(DeleteJob(graph.ref, force=True))
+    store.send(DeleteTemplate("nested"))
+    yield "retry and delete a nested template"
+    graph = add_graph(store, step("each", for_each=[1, 2], parallelism=1, max_failures=0, job=job))
+    store.settle(bundles.fail(store.start("graphs"), non_retryable=True))
+    store.send(DeleteJob(graph.ref))
+    yield "stop a loop at its first failure"

@@ -7,6 +7,7 @@ from typing import Any
 
 from anvilmq.admin import Admin
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
+from anvilmq_proto.v1 import flow_template_service_pb2 as template_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
@@ -137,6 +138,53 @@ class Shop:
         await self.work(f"{queue}-previews", error="OSError: the font is missing")
         return flow_id
 
+    async def add_rollout(self) -> str:
+        """Add a graph with a deadline and clean-up, whose loop over a template has one item that awaits approval."""
+        job = {"queue": "deploys"}
+        region = graphs.root(
+            graphs.step("plan", job=job),
+            graphs.step("approve", "plan", signal=3_600_000),
+            graphs.step("apply", "approve", data={"region": "$(params.region)", "version": "1.4.2"}, job=job),
+        )
+        template = template_api.FlowTemplate(name="region", root=region, parameters=[{"name": "region"}])
+        await self.admin.upsert_flow_template(template_api.UpsertFlowTemplateRequest(template=template))
+        root = graphs.root(
+            graphs.step("staging", template="region", data={"region": "staging"}),
+            graphs.step(
+                "regions",
+                "staging",
+                template="region",
+                data={"region": "$(item)"},
+                for_each=["eu-west", "us-east"],
+                parallelism=1,
+            ),
+            graphs.step("announce", "regions", job=job),
+            finally_steps=[graphs.step("unlock", data="$(flow.state)", job=job)],
+            name="rollout",
+            labels={"team": "web"},
+            timeout_ms=7_200_000,
+        )
+        flow_id = (await self.admin.add_flow(flow_api.AddFlowRequest(root=root))).flow_id
+        await self.work("deploys")
+        await self.admin.decide_approval(
+            flow_api.DecideApprovalRequest(job_id=flow_id, step="staging.approve", approve_json="")
+        )
+        await self.work("deploys")
+        await self.work("deploys", result=b'{"create": 2, "update": 5, "delete": ["old-cache"]}')
+        return flow_id
+
+    async def add_failed_loop(self, items: int = 200) -> str:
+        """Add a graph whose loop has four failed items."""
+        job, paths = {"queue": "photos"}, [f"albums/2030/{index:04}.jpg" for index in range(items)]
+        root = graphs.root(
+            graphs.step("resize", for_each=paths, job=job), graphs.step("publish", "resize", job=job), name="album"
+        )
+        flow_id = (await self.admin.add_flow(flow_api.AddFlowRequest(root=root))).flow_id
+        await self.work("photos", 2)
+        await self.work("photos", 4, "OSError: the image is truncated")
+        await self.work("photos", items - 6)
+        return flow_id
+
     async def populate(self) -> dict[str, str]:
         """Create one problem of each kind. Return the paths of the dashboard's pages by name."""
         large_flow = await self.add_failed_flow(9, 110)
@@ -163,6 +211,9 @@ class Shop:
             "retrying-jobs": "/jobs?retrying=1",
             "flows": "/flows",
             "graph": f"/flows/{await self.add_graph()}",
+            "nested-graph": f"/flows/{await self.add_rollout()}",
+            "failed-loop": f"/flows/{await self.add_failed_loop()}",
+            "approvals": "/approvals",
             "small-flow": f"/flows/{small_flow}",
             "large-flow": f"/flows/{large_flow}",
             "schedulers": "/schedulers",

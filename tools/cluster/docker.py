@@ -1,7 +1,8 @@
 """Provide a real Docker engine for the image tests: the user's own, or a private one from Debian's packages.
 
 The private engine runs in a network namespace without an external route. Its `python:3.13-slim` is assembled from
-Debian's packages, and its builds take the locked wheels from a server on the engine's bridge.
+Debian's packages, and its builds take the locked wheels from a server on the engine's bridge. They skip the libSQL
+library, which needs crates.io.
 """
 
 import hashlib
@@ -151,6 +152,7 @@ def _configure(directory: Path) -> dict[str, str]:
         "DOCKER_HOST": address,
         "DOCKER_CONFIG": str(directory),
         "CLUSTER_ENGINE": "docker",
+        "CLUSTER_BUILD_FLAGS": "--build-arg=LIBSQL_LIBRARY=",
     }
 
 

@@ -49,7 +49,7 @@ class Engine:
 
     def build_flags(self) -> list[str]:
         """Return the flags that every build needs with this engine."""
-        return []
+        return settings.build_flags()
 
     def build(self, *args: str | Path, base: str = "") -> None:
         """Build a Dockerfile that takes its base image from the BASE argument."""

@@ -17,7 +17,9 @@ _HOME: Final = settings.CACHE / "podman"
 _NODE_FILES: Final = Path(__file__).with_name("node")
 _VERSION: Final = packages.KUBERNETES_VERSION
 DEBIAN_RELEASE: Final = "trixie"
-PYTHON_DEBIAN_PACKAGES: Final = "python3-venv,ca-certificates,libstdc++6"  # grpcio links against libstdc++.
+PYTHON_DEBIAN_PACKAGES: Final = "apt,python3-venv,ca-certificates,libstdc++6"  # grpcio links against libstdc++.
+_SLIM: Final = tuple(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "info", "locale"))
+"""Omits files that python:3.13-slim also lacks."""
 _NODE_DEBIAN_PACKAGES: Final = (
     "containerd,runc,containernetworking-plugins,iptables,nftables,iproute2,conntrack,mount,etcd-server,tini,tzdata"
 )
@@ -66,10 +68,10 @@ class OfflineEngine(Engine):
             (_HOME / name).write_text(Template((MANIFESTS / name).read_text()).substitute(home=_HOME))
 
     def base_image(self) -> str:
-        return self._debian_image(PYTHON_DEBIAN_PACKAGES)
+        return self._debian_image(PYTHON_DEBIAN_PACKAGES, *_SLIM)
 
     def build_flags(self) -> list[str]:
-        # Builds download Python packages, so they use the host's network, name servers and root certificates.
+        # Builds download packages, so they use the host's network, name servers and root certificates.
         shared = ("/etc/resolv.conf", "/etc/hosts", "/etc/ssl/certs/ca-certificates.crt")
         return ["--isolation=chroot", *(f"--volume={path}:{path}:ro" for path in shared)]
 
@@ -123,20 +125,20 @@ class OfflineEngine(Engine):
             archive.replace(self._system_images)
         progress("Starting the node")
 
-    def _debian_image(self, include: str) -> str:
-        base = f"localhost/debian:{DEBIAN_RELEASE}-{_digest(include)}"
+    def _debian_image(self, include: str, *flags: str) -> str:
+        base = f"localhost/debian:{DEBIAN_RELEASE}-{_digest(include, *flags)}"
         if not self("images", "--quiet", base).strip():
             progress(f"Assembling a Debian base image with {include}")
             with tempfile.TemporaryDirectory(dir=_HOME) as directory:
                 archive = Path(directory, "debian.tar")
-                assemble_debian(include, archive)
+                assemble_debian(include, archive, *flags)
                 self("import", archive, base)
         return base
 
 
-def assemble_debian(include: str, archive: Path) -> None:
+def assemble_debian(include: str, archive: Path, *flags: str) -> None:
     """Write a minimal Debian file system, with these comma-separated packages, to a tar archive."""
-    run("mmdebstrap", "--variant=essential", f"--include={include}", DEBIAN_RELEASE, archive)
+    run("mmdebstrap", "--variant=essential", f"--include={include}", *flags, DEBIAN_RELEASE, archive)
 
 
 def _digest(*parts: str) -> str:

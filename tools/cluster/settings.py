@@ -36,6 +36,11 @@ def engine_name() -> str:
     return "podman" if shutil.which("podman") else "docker"
 
 
+def build_flags() -> list[str]:
+    """Return the extra flags for building images with Docker or Podman."""
+    return os.environ.get("CLUSTER_BUILD_FLAGS", "").split()
+
+
 def has_docker() -> bool:
     """Return whether Docker is installed and has a socket to connect to."""
     return bool(shutil.which("docker") and (os.environ.get("DOCKER_HOST") or DOCKER_SOCKET.exists()))

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.app import control
+from anvilmq_broker.app.settings import child_environment
 from anvilmq_broker.domain.leadership import ElectionStatus
 from anvilmq_broker.domain.messages.demand import Demand
 from anvilmq_broker.ipc.reloaded_files import Contents
@@ -81,6 +82,7 @@ class Child:
                 f"anvilmq_broker.app.{start.role}",
                 str(child_socket.fileno()),
                 stdin=asyncio.subprocess.DEVNULL,
+                env=child_environment(start.settings, start.role),
                 pass_fds=(child_socket.fileno(),),
             )
         except BaseException:

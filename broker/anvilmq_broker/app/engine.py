@@ -40,6 +40,7 @@ def _run(start: Start, channel: ControlChannel) -> int:
         ),
         allow_filesystem=settings.allow_filesystem,
         startup_check=settings.startup_check,
+        libsql_library=settings.libsql_library,
         backup_location=settings.backup_location,
         backup_schedule=settings.backup_schedule,
         backup_keep=settings.backup_keep,

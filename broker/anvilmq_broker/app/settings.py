@@ -107,6 +107,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     reflection: bool
     allow_filesystem: str
     startup_check: str
+    libsql_library: str
     backup_location: str
     backup_schedule: str
     backup_keep: int
@@ -338,6 +339,13 @@ TABLE: Final = (
         "and 'always' checks at every start.",
     ),
     _setting(
+        "libsql_library",
+        PATH,
+        "",
+        "Shared libSQL library for the engine to use instead of the libsql package, which is slower. The image sets "
+        "this. Linux only.",
+    ),
+    _setting(
         "backup_location",
         _LOCATION,
         "",
@@ -430,6 +438,14 @@ def warnings(settings: Settings) -> list[str]:
     if settings.postgres_url and settings.store != "postgres":
         messages.append("ANVILMQ_POSTGRES_URL is ignored; set ANVILMQ_STORE=postgres to use it")
     return messages
+
+
+def child_environment(settings: Settings, role: str) -> dict[str, str]:
+    """Return a child's environment. The engine passes its library on to the processes that read its database."""
+    environment = dict(os.environ)
+    if role == "engine" and settings.libsql_library and settings.store != "postgres":
+        environment["LD_PRELOAD"] = f"{Path(settings.libsql_library).absolute()} {environment.get('LD_PRELOAD', '')}"
+    return environment
 
 
 def runtime_dirs() -> list[Path]:

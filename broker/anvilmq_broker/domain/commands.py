@@ -6,6 +6,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages import (
     adding,
     admin,
+    approvals,
     attempts,
     checkpoints,
     common,
@@ -71,6 +72,7 @@ Command = (
     | JobCommand
     | GroupCommand
     | FlowCommand
+    | approvals.DecideApproval
     | QueueCommand
     | TemplateCommand
     | SchedulerCommand
@@ -93,6 +95,7 @@ Outcome = (
     | groups.GroupFound
     | groups.LimitedGroup
     | FlowOutcome
+    | approvals.Decided
     | queues.QueueChanged
     | TemplateOutcome
     | SchedulerOutcome
@@ -123,6 +126,7 @@ Query = (
     | schedulers.ListSchedulers
     | owners.ListDefinitions
     | FlowQuery
+    | approvals.ListApprovals
     | TemplateQuery
 )
 QueryResult = (
@@ -148,6 +152,7 @@ QueryResult = (
     | flows.FlowFound
     | flows.FlowsFound
     | flows.ChildPage
+    | approvals.ApprovalPage
     | templates.TemplateFound
     | templates.TemplatePage
     | Rejection

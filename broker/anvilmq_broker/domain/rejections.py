@@ -102,10 +102,34 @@ def step_active(job: Job, step: str) -> Rejection:
     return _wrong_state("JOB_ACTIVE", job, problem, "job_id")
 
 
+def cleaning_up(job: Job) -> Rejection:
+    """Reject a retry of the steps of a graph whose clean-up has not finished."""
+    problem = "has not finished cleaning up; wait for it to finish, or stop it with `anvilmq job cancel --force`"
+    return _wrong_state("JOB_STATE", job, problem, "job_id")
+
+
+def cleanup_pending(job: Job) -> Rejection:
+    """Reject the removal of a clean-up step that has not finished."""
+    problem = "is a clean-up step that has yet to finish; cancel its flow so that it runs, or remove it with --force"
+    return _wrong_state("JOB_STATE", job, problem, "job_id")
+
+
 def no_signal_step(target: Job, name: str, names: list[str]) -> Rejection:
     """Reject a signal that no step of a graph would ever receive."""
     remedy = f"send one of these to the flow: {', '.join(names[:10])}" if names else "the flow has no signal steps"
     message = f"name: {ids.encode(target.created_ms, target.number)} does not wait for a signal {name!r}; {remedy}"
+    return Rejection("INVALID_FIELD", message, "name")
+
+
+def approval_conflict(step: Job, name: str, problem: str) -> Rejection:
+    """Reject a decision that came too late."""
+    return _wrong_state("JOB_STATE", step, f"(step {name!r}) {problem}", "step")
+
+
+def ambiguous_signal(name: str, example: Job) -> Rejection:
+    """Reject a signal for which several nested templates each have a step."""
+    step_id = ids.encode(example.created_ms, example.number)
+    message = f"name: several steps of the flow are named {name!r}; send the signal to one step's ID, such as {step_id}"
     return Rejection("INVALID_FIELD", message, "name")
 
 

@@ -74,6 +74,8 @@ class FinishReason(IntEnum):
     DEPENDENCY_FAILED = 12
     INVALID_INPUT = 13
     SIGNAL_TIMEOUT = 14
+    DEADLINE_EXCEEDED = 20
+    CLEANUP_FAILED = 21
 
 
 class SettleOutcome(IntEnum):

@@ -28,7 +28,7 @@ from anvilmq_broker.domain.messages.storage import StorageQuery
 from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.engine import admission, claim_responses, event_polls, long_calls, scheduler_metrics
 from anvilmq_broker.engine.gateway_probes import GatewayProbes
-from anvilmq_broker.engine.inbox import MAX_BYTES, Inbox
+from anvilmq_broker.engine.inbox import GATHER_MS, MAX_BYTES, Inbox
 from anvilmq_broker.engine.iteration import Item, Iteration
 from anvilmq_broker.engine.memory import Memory
 from anvilmq_broker.engine.pruner import Pruner
@@ -96,6 +96,7 @@ class Engine:
         self._postponed: admission.Postponed | None = None
         self._maintenance_ms: float | None = None
         self._commit_interval_ms = commit_interval_ms
+        self._trim_delay_ms = GATHER_MS if linger_ms else 0
         self._next_batch_ms: float | None = None
         self._iteration_ms = 0.0
         self._taken = 0
@@ -124,6 +125,9 @@ class Engine:
             return min(longest_ms, max(0.0, postponed.until_ms - self._clock.monotonic_ms()))
         if memory.is_due or self._inbox.pending() or memory.dispatcher.has_work(self._time.now_ms()):
             return 0
+        if memory.has_trims:
+            # Any request wakes the loop and follows the removals, so waiting only lets them share its commit.
+            longest_ms = min(longest_ms, self._trim_delay_ms)
         wait, mono = float(self._long_calls.wait_ms(longest_ms)), self._clock.monotonic_ms()
         wall_ms = memory.next_wall_ms()
         if wall_ms is not None:

@@ -32,6 +32,7 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.libsql import drivers
 from anvilmq_broker.store.db.protocol import Database, Durability
 from anvilmq_broker.store.db.sqlite.memory import MemoryDatabase
+from anvilmq_broker.store.db.sqlite.stdlib import is_libsql
 from anvilmq_broker.store.store import SqlStore
 
 EXIT_OK: Final = 0
@@ -60,6 +61,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     limits: Limits = Limits()
     allow_filesystem: str = ""
     startup_check: str = "auto"
+    libsql_library: str = ""
     backup_location: str = ""
     backup_schedule: str = ""
     backup_keep: int = 7
@@ -170,6 +172,11 @@ def _create_database(config: Config, warn: Callable[[str], None]) -> Database:
     from anvilmq_broker.store.db.libsql import guard, volume
     from anvilmq_broker.store.db.libsql.database import FileDatabase
 
+    if config.libsql_library and not is_libsql():
+        warn(
+            f"ANVILMQ_LIBSQL_LIBRARY has no effect, so commits are slower: check that {config.libsql_library} was built "
+            "with `make libsql`, that its path has no spaces, and that this Python links to SQLite dynamically"
+        )
     guard.install(config.data_dir)
     return FileDatabase(
         config.data_dir,

@@ -115,9 +115,14 @@ class Memory:
     @property
     def is_due(self) -> bool:
         """Whether there is pending work that no timer will trigger."""
-        if self._undelivered or self._trims or self.sessions.setbacks.is_due():
+        if self._undelivered or self.sessions.setbacks.is_due():
             return True
         return any(not peer.saturated for peer, _, _ in self.queries)
+
+    @property
+    def has_trims(self) -> bool:
+        """Whether the next batch must enforce retention counts."""
+        return bool(self._trims)
 
     def take_trims(self) -> list[Trim]:
         """Return the commands that enforce retention counts, unless workers still need to be sent the jobs."""

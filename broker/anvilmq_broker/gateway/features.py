@@ -21,6 +21,8 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "durable_handlers",
     "backfill",
     "graphs",
+    "graph_composition",
+    "approvals",
     "custom_ids",
     "retention_counts",
     "worker_settings",

@@ -15,7 +15,8 @@ from anvilmq_broker.domain.flows import conditions, graph, template
 from anvilmq_broker.domain.messages.templates import TemplateSpec
 from anvilmq_broker.domain.queues import limits as store_limits
 from anvilmq_broker.gateway.convert.flows import FlowParser
-from anvilmq_broker.gateway.convert.templates import parse_parameters, parse_template, template_tree_message
+from anvilmq_broker.gateway.convert.graphs import parse_parameters
+from anvilmq_broker.gateway.convert.templates import parse_template, template_tree_message
 from anvilmq_broker.gateway.errors import Rejected
 from anvilmq_broker.gateway.limits import Limits
 from anvilmq_proto.v1.flow_template_service_pb2 import FlowTemplate

@@ -21,6 +21,7 @@ from anvilmq_broker.gateway.errors import Rejected, draining, malformed
 from anvilmq_broker.gateway.methods import METHODS, Method
 from anvilmq_broker.gateway.overload.budget import RequestBudget
 from anvilmq_broker.gateway.services import (
+    approvals,
     bulk_actions,
     checkpoints,
     deduplication,
@@ -77,6 +78,8 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.FlowService/ListFlows": flows.list_flows,
     "/anvilmq.v1.FlowService/RetryFlow": flows.retry_flow,
     "/anvilmq.v1.FlowService/CancelFlow": flows.cancel_flow,
+    "/anvilmq.v1.FlowService/ListApprovals": approvals.list_approvals,
+    "/anvilmq.v1.FlowService/DecideApproval": approvals.decide_approval,
     "/anvilmq.v1.FlowTemplateService/UpsertFlowTemplate": templates.upsert_flow_template,
     "/anvilmq.v1.FlowTemplateService/GetFlowTemplate": templates.get_flow_template,
     "/anvilmq.v1.FlowTemplateService/ListFlowTemplates": templates.list_flow_templates,

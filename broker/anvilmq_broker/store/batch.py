@@ -17,6 +17,7 @@ from anvilmq_broker.domain.events import Run
 from anvilmq_broker.domain.messages import groups as group_messages
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.admin import BulkBatch, PromoteJob, RedriveJob, UpdateJob
+from anvilmq_broker.domain.messages.approvals import DecideApproval
 from anvilmq_broker.domain.messages.attempts import Claim, Report, Settle
 from anvilmq_broker.domain.messages.checkpoints import SaveSteps, SendSignal
 from anvilmq_broker.domain.messages.deduplication import (
@@ -49,9 +50,17 @@ from anvilmq_broker.store.handlers.flows import deferred, flows, merges, templat
 from anvilmq_broker.store.handlers.graphs import progress, signal_routing
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.maintenance import clock_steps, pruning
-from anvilmq_broker.store.handlers.managing import cancellations, edits, group_controls, redrives, retries
+from anvilmq_broker.store.handlers.managing import (
+    approvals,
+    cancellations,
+    edits,
+    group_controls,
+    redrives,
+    retries,
+    timeouts,
+)
 from anvilmq_broker.store.handlers.queues import limits, settings
-from anvilmq_broker.store.handlers.running import claims, handler_limits, reports, settlements, suspects, timeouts
+from anvilmq_broker.store.handlers.running import claims, handler_limits, reports, settlements, suspects
 from anvilmq_broker.store.handlers.schedulers import definitions, queue_removal, ticks
 from anvilmq_broker.store.protocol import Applied, Slot, TakeSlot
 from anvilmq_broker.store.ready_queue import NEVER
@@ -76,6 +85,7 @@ _HANDLERS: dict[type, Handler] = {
     Settle: settlements.settle,
     Report: reports.report,
     SaveSteps: step_results.save,
+    DecideApproval: _each(approvals.decide),
     SendSignal: _each(signal_routing.send_signal),
     Reap: timeouts.reap,
     FollowClock: clock_steps.follow,

@@ -293,7 +293,7 @@ def effects_of(change: Change) -> list[Effect]:
             effects.append(Setback(after.queue, after.ref, failed=True))
     elif change.attempt_outcome == AttemptOutcome.STALLED and not change.ended:
         effects.append(Setback(after.queue, after.ref, failed=False))
-    if after.expires_at_ms and not after.starts and (before.starts or not before.expires_at_ms):
+    if after.expires_at_ms and not after.starts and (before.starts or before.expires_at_ms != after.expires_at_ms):
         # Restart the expiry timer after an undelivered claim, or start it when a parent stops waiting for children.
         effects.append(Expires(after.number, after.created_ms, after.expires_at_ms))
     return effects

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq_broker.domain.jobs.checkpoints import NO_DEADLINE_MS
-from anvilmq_broker.domain.jobs.job import HELD
+from anvilmq_broker.domain.jobs.job import CLEANING, CLEANUP, HELD, JOBLESS, OWNER, UNRESOLVED
 from anvilmq_broker.domain.messages.checkpoints import Kind
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, SettleOutcome, State
 
@@ -39,8 +39,10 @@ COMPENSATES: Final = 1 << 21
 """The job's handler runs again if the job is cancelled."""
 COMPENSATING: Final = 1 << 22
 """The job has been cancelled, and is finishing its compensation."""
+TIMED_OUT: Final = 1 << 23
+"""The graph has passed its deadline."""
 GRAPH_SHIFT: Final = 24
-"""The position of the four bits of `Job.graph_flags`."""
+"""The position of the seven bits of `Job.graph_flags`."""
 NO_BULK_COMPLETION: Final = (0xFFFF | COMPENSATING | 0xF << GRAPH_SHIFT) & ~(
     DATED | RELATIVE_DELAY | RELATIVE_EXPIRY | SINGLETON | NODE | ATTEMPTS_SOURCE | TIMEOUT_SOURCE
 )
@@ -51,6 +53,7 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "BLOCK_PARENT": ChildFailure.BLOCK_PARENT,
     "FAIL_PARENT": ChildFailure.FAIL_PARENT,
     "REASON_COMPLETED": FinishReason.COMPLETED,
+    "REASON_DEPENDENCY_FAILED": FinishReason.DEPENDENCY_FAILED,
     "SETTLE_COMPLETE": SettleOutcome.COMPLETE,
     "KIND_CALL": Kind.CALL,
     "KIND_MESSAGE": Kind.MESSAGE,
@@ -60,6 +63,11 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "FLAG_RELATIVE_DELAY": RELATIVE_DELAY,
     "FLAG_RELATIVE_EXPIRY": RELATIVE_EXPIRY,
     "FLAG_HELD": HELD << GRAPH_SHIFT,
+    "FLAG_JOBLESS": JOBLESS << GRAPH_SHIFT,
+    "FLAG_CLEANING": CLEANING << GRAPH_SHIFT,
+    "FLAG_CLEANUP": CLEANUP << GRAPH_SHIFT,
+    "FLAGS_UNOPENED_OWNER": (OWNER | UNRESOLVED) << GRAPH_SHIFT,
+    "FLAG_CALLED": CALLED,
     "FLAG_NODE": NODE,
     "FLAG_OWN_RETENTION": OWN_RETENTION,
     "FLAG_SUCCESSOR": SUCCESSOR,

@@ -29,7 +29,8 @@ spec:
   - name: jobs
     expression: >-
       (has(variables.spec.jobTemplate) ? [variables.spec.jobTemplate] : []) +
-      (has(variables.spec.steps) ? variables.spec.steps.filter(step, has(step.job)).map(step, step.job) : [])
+      (has(variables.spec.steps) ? variables.spec.steps.filter(step, has(step.job)).map(step, step.job) : []) +
+      (has(variables.spec.finally) ? variables.spec.finally.filter(step, has(step.job)).map(step, step.job) : [])
   validations:
   - expression: >-
       !variables.jobs.exists(job, has(job.pod) || has(job.http)) ||

@@ -1,3 +1,4 @@
+{{ include "anvilmq.checkOperatorImage" . -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,16 +1,30 @@
+import { randomUUID } from "node:crypto";
 import { EventEmitter } from "node:events";
+import { status } from "@grpc/grpc-js";
+import { AnvilError, ignoreNotFound } from "./common/errors";
 import { toBrokerName } from "./common/names";
-import type { Untyped } from "./common/payloads";
-import { anything, array, shape, text } from "./common/validation";
+import { toJson, type Untyped } from "./common/payloads";
+import { anyObject, anything, array, integer, shape, text, textMap } from "./common/validation";
+import * as api from "./generated/api";
+import { type Approval, listApprovals } from "./graphs/approvals";
 import { Graph } from "./graphs/graph";
 import { Pipeline } from "./graphs/pipelines";
+import { encodeWithReferences } from "./graphs/references";
 import { GraphRun } from "./graphs/run";
+import { type TemplateOptions, toTemplate } from "./graphs/templates";
 import { Job } from "./jobs/job";
-import { type FlowJob, toRoot } from "./producer/flow-nodes";
+import {
+  checkTemplateCall,
+  type FlowJob,
+  GENERATED_KEY_TTL_MS,
+  type TemplateCall,
+  toRoot,
+} from "./producer/flow-nodes";
 import { FlowWriter, type StoredNode } from "./producer/flows";
-import type { Spec } from "./producer/job-options";
+import { fromScheduler, type JobScheduler, POLICIES, type RepeatOptions, toSchedule } from "./producer/schedulers";
 import { type FlowQuery, readFlow } from "./queries/flows";
 import { Connection } from "./transport/connection";
+import { graphFeatures } from "./transport/features";
 import { type BaseOptions, readSettings } from "./transport/settings";
 
 export interface JobNode {
@@ -58,10 +72,84 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     const { graph, shape } = flow instanceof Pipeline ? flow.toGraph() : { graph: flow, shape: undefined };
     if (!(graph instanceof Graph)) throw new TypeError("flow: must be a Graph, or the result of chain or parallel");
     const message = graph.toMessage(this.#options.prefix);
-    const specs = message.steps.flatMap((step) => step.job ?? []);
-    const id = await this.#writer.addGraph(message, specs);
-    const root = new Job(this, id, { queue: (specs[0] as Spec).queue, name: graph.name, data: Buffer.alloc(0) });
-    return new GraphRun(this.connection, id, root, shape);
+    // A key makes resending safe.
+    const generated = { idempotencyKey: `anvilmq:${randomUUID()}`, policy: { receiptTtlMs: GENERATED_KEY_TTL_MS } };
+    const id = await this.#writer.addGraph(message.idempotencyKey ? message : { ...message, ...generated });
+    const queue = [...message.steps, ...message.finallySteps].find((step) => step.job)?.job?.queue;
+    if (!queue) return this.getGraph(id);
+    return new GraphRun(
+      this.connection,
+      id,
+      new Job(this, id, { queue, name: graph.name, data: Buffer.alloc(0) }),
+      shape,
+    );
+  }
+
+  /** Returns a flow by its ID, such as one that another program or a scheduler started. */
+  async getGraph<Result = Untyped>(id: string): Promise<GraphRun<Result>> {
+    text(id, "id");
+    const { job } = await this.connection.call("GetJob", { jobId: id, view: api.JobView.BASIC });
+    if (job?.flowId !== id)
+      throw new TypeError(`id: ${id} is a job, not a flow${job?.flowId && `. Use ${job.flowId}`}`);
+    return new GraphRun(this.connection, id, new Job(this, id, job));
+  }
+
+  /** Creates or updates a template, and returns whether it changed. Its steps can use `param` and `templateRun`. */
+  async storeTemplate(name: string, graph: Graph, options: TemplateOptions = {}): Promise<boolean> {
+    if (!(graph instanceof Graph)) throw new TypeError("graph: must be a Graph");
+    const message = graph.toMessage(this.#options.prefix);
+    const template = toTemplate(name, message, options);
+    await this.connection.require(...graphFeatures(message));
+    const { outcome } = await this.connection.call("UpsertFlowTemplate", { template });
+    return outcome !== api.UpsertOutcome.UNCHANGED;
+  }
+
+  /** Starts a flow from a stored template. Repeating a `runKey` with the same parameters returns the existing flow. */
+  async runTemplate<Result = Untyped>(
+    name: string,
+    params: Record<string, unknown> = {},
+    options: { runKey?: string; headers?: Record<string, string> } = {},
+  ): Promise<GraphRun<Result>> {
+    text(name, "name");
+    anyObject(params, "params");
+    shape({ runKey: text, headers: textMap })(options, "options");
+    const runKey = options.runKey ?? `anvilmq:${randomUUID()}`;
+    const request = { template: name, parametersJson: toJson(params, "params"), runKey, headers: options.headers };
+    return this.getGraph((await this.connection.call("RunFlowTemplate", request)).flowId);
+  }
+
+  /** Creates or replaces a scheduler that runs a stored template. Its ID must differ from those of job schedulers. */
+  async upsertTemplateScheduler(id: string, repeat: RepeatOptions, run: TemplateCall): Promise<JobScheduler> {
+    checkTemplateCall(run, "run");
+    const flow = {
+      template: run.template,
+      parametersJson: encodeWithReferences(run.params ?? {}, "run.params").toString(),
+    };
+    const spec = {
+      schedule: toSchedule(repeat),
+      flow,
+      concurrencyPolicy: repeat.concurrencyPolicy && POLICIES[repeat.concurrencyPolicy],
+    };
+    if ((await this.#findScheduler(id))?.spec?.job) {
+      const message = `scheduler '${id}' belongs to a queue. Use an ID that is unique across queues and flows`;
+      throw new AnvilError({ code: status.ALREADY_EXISTS, reason: "NAME_CONFLICT", message });
+    }
+    const { scheduler } = await this.connection.call("UpsertScheduler", { scheduler: { name: id, spec } });
+    return fromScheduler(scheduler as api.Scheduler);
+  }
+
+  /** Deletes a template's scheduler, and keeps its flows and the template. Returns whether it existed. */
+  async removeTemplateScheduler(id: string): Promise<boolean> {
+    if (!(await this.#findScheduler(id))?.spec?.flow) return false;
+    await this.connection.call("DeleteScheduler", { name: id, allowMissing: true });
+    return true;
+  }
+
+  /** Lists the steps that are waiting for a decision, newest flow first. `limit` defaults to 100. */
+  async getApprovals(filter: { queueName?: string; flowId?: string; limit?: number } = {}): Promise<Approval[]> {
+    shape({ queueName: text, flowId: text, limit: integer(1) })(filter, "filter");
+    const queue = filter.queueName && toBrokerName(filter.queueName, this.#options.prefix);
+    return listApprovals(this.connection, { queue, jobId: filter.flowId }, filter.limit ?? 100);
   }
 
   /** Returns a job with its descendants, or undefined if the queue has no such job. */
@@ -79,6 +167,11 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   async close(): Promise<void> {
     await this.#writer.close();
     this.connection.close();
+  }
+
+  async #findScheduler(name: string): Promise<api.Scheduler | null | undefined> {
+    text(name, "id");
+    return (await this.connection.call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler;
   }
 
   #toJobNode({ jobId, node, children }: StoredNode): JobNode {

@@ -7,16 +7,25 @@ export {
   WaitingError,
 } from "./common/errors";
 export { FlowProducer, type JobNode } from "./flow-producer";
-export { Graph, type GraphOptions, type SignalOptions, type Step, type StepJob } from "./graphs/graph";
+export type { Approval, Decision } from "./graphs/approvals";
+export {
+  Graph,
+  type GraphOptions,
+  type SignalOptions,
+  type Step,
+  type StepJob,
+  type StepTemplate,
+} from "./graphs/graph";
 export { chain, type Pipeline, type PipelineJob, parallel } from "./graphs/pipelines";
-export { type Condition, item, type Reference } from "./graphs/references";
+export { type Condition, flowOutcome, item, param, type Reference, templateRun } from "./graphs/references";
 export type { GraphRun } from "./graphs/run";
+export type { TemplateOptions } from "./graphs/templates";
 export type { BackoffStrategy } from "./jobs/attempt";
 export type { JobProgress, RetryOptions } from "./jobs/base";
 export type { StepOptions } from "./jobs/durable-steps";
 export type { Received, ReceiveOptions, SignalWaitOptions } from "./jobs/durable-waits";
 export { Job, type JobState } from "./jobs/job";
-export type { FlowJob, FlowJobOptions } from "./producer/flow-nodes";
+export type { FlowJob, FlowJobOptions, TemplateCall } from "./producer/flow-nodes";
 export type { BackoffOptions, DeduplicationOptions, JobsOptions, KeepJobs } from "./producer/job-options";
 export type { JobScheduler, JobTemplate, RepeatOptions } from "./producer/schedulers";
 export type { FlowQuery } from "./queries/flows";

@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { status } from "@grpc/grpc-js";
 import { notify } from "./common/async";
-import { AnvilError } from "./common/errors";
+import { AnvilError, ignoreNotFound } from "./common/errors";
 import { toBrokerName } from "./common/names";
 import type { Untyped } from "./common/payloads";
 import { anything, array, boolean, checkName, oneOf, shape, text } from "./common/validation";
@@ -154,6 +154,29 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
   /** Runs the queue's failed jobs again, or its completed ones. It skips those whose deduplication ID is in use. */
   async retryJobs(options: RetryJobsOptions = {}): Promise<{ skipped: number }> {
     return { skipped: await this.retryAll(options) };
+  }
+
+  /**
+   * Sends this queue's dead letters back to the queues in which they failed, with their original options.
+   *
+   * @param options `failedIn` selects the jobs that failed in one queue, and `name` those with one name.
+   */
+  async redriveJobs(
+    options: { failedIn?: string; name?: string } = {},
+  ): Promise<{ redriven: number; skipped: number }> {
+    shape({ failedIn: text, name: text })(options, "options");
+    await this.connection.require("redrive");
+    const failedIn = options.failedIn && toBrokerName(options.failedIn, this.opts.prefix);
+    const request = { filter: { queue: this.brokerName, name: options.name }, failedIn, pageToken: "" };
+    const totals = { redriven: 0, skipped: 0 };
+    do {
+      // Resending after a lost response could send back a job that has failed again since.
+      const page = await this.connection.callOnce("RedriveJobs", request).catch(ignoreNotFound);
+      totals.redriven += page?.redrivenCount ?? 0;
+      totals.skipped += page?.skippedCount ?? 0;
+      request.pageToken = page?.nextPageToken ?? "";
+    } while (request.pageToken);
+    return totals;
   }
 
   /**

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { chain, Graph, item, parallel, UnrecoverableError } from "@anvilmq/client";
-import { setup } from "./support";
+import { chain, flowOutcome, Graph, item, parallel, param, templateRun, UnrecoverableError } from "@anvilmq/client";
+import { setup, until } from "./support";
 
 test("a graph passes results, loops, waits for approval and can be retried", async (t) => {
   const { queueName, flows, work } = setup(t);
@@ -62,4 +62,133 @@ test("mistakes name the step and the field", async (t) => {
   assert.throws(() => graph.step("first", { queueName }), /already has a step named first/);
   graph.step("second", { queueName, data: first.result });
   await assert.rejects(flows.addGraph(graph), /cycle \(first -> second -> first\)/);
+});
+
+test("an approver lists, inspects and decides approvals", async (t) => {
+  const { queueName, flows, work } = setup(t);
+  work(async (job) => job.data);
+  const graph = new Graph("release", { labels: { team: "web" } });
+  const plan = graph.step("plan", { queueName, data: { changes: 3 } });
+  const approve = graph.signal("approve", { dependsOn: [plan] });
+  graph.step("deploy", { queueName, data: { version: "1.2", note: approve.result } });
+  const [first, second, third] = [
+    await flows.addGraph(graph),
+    await flows.addGraph(graph),
+    await flows.addGraph(graph),
+  ];
+  await until(async () => (await flows.getApprovals({ queueName })).length === 3);
+  const [newest, middle] = await flows.getApprovals({ queueName, limit: 2 });
+  const [oldest, ...others] = await flows.getApprovals({ flowId: first.id });
+  assert.ok(newest && middle && oldest && !others.length);
+  assert.deepEqual(
+    [newest.flowId, oldest.step, { ...oldest.flowLabels }, oldest.inputs, oldest.nextSteps.deploy.version],
+    [third.id, "approve", { team: "web" }, { plan: { changes: 3 } }, "1.2"],
+  );
+
+  const decision = await oldest.approve("go");
+  assert.ok(decision.approved && decision.decidedAt >= oldest.startedAt);
+  assert.deepEqual(await first.waitUntilFinished(), { deploy: { version: "1.2", note: "go" } });
+  await assert.rejects(oldest.reject(), { reason: "JOB_STATE", message: /already approved/ });
+  assert.equal((await middle.reject()).approved, false);
+  await assert.rejects(second.waitUntilFinished(), /was cancelled: rejected/);
+  await (await flows.getGraph(third.id)).reject("approve", "too risky");
+  await assert.rejects(third.waitUntilFinished(), /too risky/);
+  await assert.rejects(flows.getGraph(oldest.id), /is a job, not a flow/);
+});
+
+test("a graph is stored, started and scheduled, and its text stays literal", async (t) => {
+  const { queue, queueName, flows, work } = setup(t);
+  const seen: unknown[] = [];
+  work(async (job) => seen.push(job.data[0]) && [...job.data, job.groupId, job.opts.headers?.price]);
+  const graph = new Graph("report", { labels: { price: "$(5)" } });
+  const opts = { groupId: "$(g)", headers: { price: "$(5)" } };
+  graph.step("echo", { queueName, data: [param("day"), param("parts"), "$(x)"], opts });
+  const options = { params: { day: String, parts: 2.5 } };
+  assert.equal(await flows.storeTemplate(queueName, graph, options), true);
+  assert.equal(await flows.storeTemplate(queueName, graph, options), false);
+  await assert.rejects(flows.storeTemplate(queueName, graph, { params: { day: Date } }), /options\.params\.day/);
+
+  const run = await flows.runTemplate(queueName, { day: "$(mon)" }, { runKey: "k" });
+  assert.deepEqual(await run.waitUntilFinished(), { echo: ["$(mon)", 2.5, "$(x)", "$(g)", "$(5)"] });
+  assert.equal((await flows.runTemplate(queueName, { day: "$(mon)" }, { runKey: "k" })).id, run.id);
+  await assert.rejects(flows.runTemplate(queueName), { reason: "PARAMETER_INVALID" });
+
+  const scheduled = { template: queueName, params: { day: templateRun.date } };
+  const scheduler = await flows.upsertTemplateScheduler(queueName, { every: 1000, limit: 1 }, scheduled);
+  await until(() => seen.length === 2);
+  assert.deepEqual([scheduler.name, seen[1]], [queueName, new Date(scheduler.next ?? 0).toISOString().slice(0, 10)]);
+  assert.deepEqual(
+    [await flows.removeTemplateScheduler(queueName), await flows.removeTemplateScheduler(queueName)],
+    [true, false],
+  );
+  await queue.upsertJobScheduler(queueName, { pattern: "0 3 1 1 *" });
+  await assert.rejects(flows.upsertTemplateScheduler(queueName, { every: 1000 }, scheduled), {
+    reason: "NAME_CONFLICT",
+  });
+  assert.equal(await flows.removeTemplateScheduler(queueName), false);
+});
+
+test("clean-up reads the outcome after a deadline, and a forced cancellation skips it", async (t) => {
+  const { queueName, flows, work } = setup(t);
+  const reports: unknown[] = [];
+  work(async (job) => reports.push(job.data));
+  const build = (timeout: number) => {
+    const graph = new Graph("stuck", { timeout, finallyTimeout: 60_000 });
+    const approve = graph.signal("approve");
+    graph.step("report", {
+      queueName,
+      finally: true,
+      data: [flowOutcome.state, approve.state, approve.result.orNull()],
+    });
+    return flows.addGraph(graph);
+  };
+  const forced = await build(3_600_000);
+  await forced.cancel("now", { force: true });
+  await assert.rejects(forced.waitUntilFinished(), { reason: "JOB_CANCELLED" });
+  await assert.rejects((await build(50)).waitUntilFinished(), { reason: "JOB_FAILED" });
+  assert.deepEqual(reports, [["failed", "cancelled", null]]);
+});
+
+test("a loop over a template tolerates a rejected item, and a processor can call a graph or a template", async (t) => {
+  const { queueName, flows, work } = setup(t);
+  const called = new Graph("called");
+  called.step("echo", { queueName, data: "inner" });
+  work(async (job) => {
+    if (job.name !== "caller") return job.data;
+    return [await job.call("graph", called), await job.call("template", { template: `${queueName}-plain` })];
+  });
+  const region = new Graph("region");
+  region.step("deploy", { queueName, data: param("name"), dependsOn: [region.signal("approve")] });
+  await flows.storeTemplate(queueName, region, { params: { name: String } });
+  await flows.storeTemplate(`${queueName}-plain`, called);
+
+  const graph = new Graph("rollout");
+  const forEach = [{ name: "eu" }, { name: "us" }];
+  const each = graph.template("each", {
+    template: queueName,
+    forEach,
+    params: { name: item.at("name") },
+    maxFailures: 1,
+  });
+  const data = [each.result, each.items.at(1, "state"), each.error, each.result.at("missing").orNull()];
+  graph.step("summary", { queueName, data });
+  graph.step("caller", { queueName });
+  const run = await flows.addGraph(graph);
+  await until(async () => (await flows.getApprovals({ flowId: run.id })).length === 2);
+  const approvals = await flows.getApprovals({ flowId: run.id });
+  assert.deepEqual(approvals.map(({ step, nextSteps }) => [step, nextSteps.deploy]).sort(), [
+    ["each.0.approve", "eu"],
+    ["each.1.approve", "us"],
+  ]);
+  await run.approve("each.0.approve");
+  await run.reject("each.1.approve");
+  assert.deepEqual(await run.waitUntilFinished(), {
+    summary: [[{ deploy: "eu" }], "failed", null, null],
+    caller: [{ echo: "inner" }, { echo: "inner" }],
+  });
+
+  const onlyTemplates = new Graph();
+  onlyTemplates.template("plain", { template: `${queueName}-plain` });
+  assert.deepEqual(await (await flows.addGraph(onlyTemplates)).waitUntilFinished(), { plain: { echo: "inner" } });
+  assert.throws(() => each.state.orNull(), /always has a value/);
 });

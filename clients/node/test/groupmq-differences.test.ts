@@ -69,3 +69,24 @@ test("an idle worker keeps emitting drained until it closes", async (t) => {
   await sleep(100);
   assert.equal(drained, atClose);
 });
+
+test("a worker with one slot prefetches jobs on request, and keeps each group in order", async (t) => {
+  const { queue } = setup(t);
+  const numbers = Array.from({ length: 200 }, (_, n) => n);
+  await Promise.all(numbers.map((n) => queue.add({ groupId: `g${n % 20}`, data: n, orderMs: n + 1 })));
+  const started: number[] = [];
+  let completed = 0;
+  let mostHeld = 0;
+  const handler = async ({ data }: { data: number }) => {
+    mostHeld = Math.max(mostHeld, started.push(data) - completed);
+  };
+  const worker = new Worker<number>({ queue: queue as never, handler, prefetch: 8 });
+  t.after(() => worker.close());
+  worker.on("completed", () => completed++);
+
+  await eventually(() => completed, numbers.length);
+
+  assert.ok(mostHeld > 2, `the worker held at most ${mostHeld} jobs`);
+  const byGroup = (a: number, b: number) => (a % 20) - (b % 20);
+  assert.deepEqual(started.sort(byGroup), numbers.sort(byGroup));
+});

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { inspect } from "node:util";
 import { type AnvilError, Queue, Worker } from "@anvilmq/client";
-import { closeAfter, numberedJobs, range, setup } from "./support";
+import { closeAfter, numberedJobs, range, setup, until } from "./support";
 
 test("concurrent adds keep their order, and close waits for them", async (t) => {
   const { queue } = setup(t);
@@ -127,4 +127,23 @@ test("waiting for a job can time out or be aborted", async (t) => {
   const job = await setup(t).queue.add("job", null);
   await assert.rejects(job.waitUntilFinished({ timeout: 20 }), { reason: "WAIT_TIMEOUT" });
   await assert.rejects(job.waitUntilFinished({ signal: AbortSignal.timeout(20) }), { name: "TimeoutError" });
+});
+
+test("dead letters are sent back one at a time or all at once", async (t) => {
+  const { queue, work } = setup(t);
+  const dead = setup(t).queue;
+  let isBroken = true;
+  work(async (job) => (isBroken ? assert.fail("down") : job.data));
+  await queue.configure({ deadLetterQueue: dead.name });
+  const jobs = await queue.addBulk(["a", "b", "c"].map((name) => ({ name, data: name, opts: { attempts: 1 } })));
+  await until(async () => (await dead.getJobCountByTypes("waiting")) === 3);
+  isBroken = false;
+  const letter = (await dead.getJobs()).find(({ name }) => name === "a");
+  assert.deepEqual(await letter?.redrive(), { id: jobs[0]?.id, queueName: queue.name });
+  await assert.rejects(async () => jobs[1]?.redrive(), { reason: "JOB_STATE" });
+  assert.deepEqual(await dead.redriveJobs({ failedIn: "other" }), { redriven: 0, skipped: 0 });
+  assert.deepEqual(await dead.redriveJobs({ name: "b" }), { redriven: 1, skipped: 0 });
+  assert.deepEqual(await dead.redriveJobs({ failedIn: queue.name }), { redriven: 1, skipped: 0 });
+  assert.deepEqual(await Promise.all(jobs.map((job) => job.waitUntilFinished())), ["a", "b", "c"]);
+  assert.deepEqual(await dead.getJobs(), []);
 });

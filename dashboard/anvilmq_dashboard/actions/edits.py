@@ -1,4 +1,4 @@
-"""Forms that change a queue's limits or a job's payload, or send a signal or a message."""
+"""Forms that change a queue's limits or a job's payload, send a signal or a message, or decide an approval."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from anvilmq import durations
+from anvilmq.tooling import flow_steps
 from anvilmq_dashboard.web.context import Context
+from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 from anvilmq_proto.v1 import types_pb2 as types
@@ -26,9 +28,15 @@ _LIMITS: Final = {
 
 
 async def show_form(context: Context) -> Response:
-    return await context.choice(
-        "subject", {"queue": _limits_form, "job": _payload_form, "signal": _signal_form, "message": _signal_form}
-    )(context)
+    forms = {"queue": _limits_form, "job": _payload_form, "signal": _signal_form, "message": _signal_form}
+    return await context.choice("subject", {**forms, "approval": _approval_form})(context)
+
+
+async def _approval_form(context: Context) -> Response:
+    request = flow_api.ListApprovalsRequest(job_id=context.param("id"), include_data=True, page_size=1)
+    if not (approvals := (await context.admin.list_approvals(request)).approvals):
+        raise HTTPException(409, "This step is no longer waiting for a decision.")
+    return context.render("edit_approval.html", approval=approvals[0])
 
 
 async def _limits_form(context: Context) -> Response:
@@ -50,9 +58,8 @@ async def _payload_form(context: Context) -> Response:
 
 
 async def save(context: Context) -> Response:
-    apply = context.choice(
-        "subject", {"queue": _save_limits, "job": _save_payload, "signal": _send_signal, "message": _send_signal}
-    )
+    actions = {"queue": _save_limits, "job": _save_payload, "signal": _send_signal, "message": _send_signal}
+    apply = context.choice("subject", {**actions, "approval": _decide, "rejection": _decide})
     return context.render("done.html", message=await apply(context, dict(await context.form())))
 
 
@@ -97,6 +104,17 @@ async def _send_signal(context: Context, form: Mapping[str, str]) -> str:
     return f"Sent the {kind} {name}."
 
 
+async def _decide(context: Context, form: Mapping[str, str]) -> str:
+    since_ms = _whole_number({"since": context.param("since")}, "since", "The start time", digits=15)
+    request = flow_api.DecideApprovalRequest(job_id=context.param("id"), if_started_at_ms=since_ms)
+    if context.param("subject") == "approval":
+        request.approve_json = _json(form, "value").decode()
+    else:
+        request.reject_reason = form.get("reason", "").strip()
+    response = await context.admin.decide_approval(request)
+    return f"The step {'had already been' if response.existing else 'was'} {flow_steps.describe_decision(response.decision)}."
+
+
 def _json(form: Mapping[str, str], name: str) -> bytes:
     data = form.get(name, "").encode()
     try:
@@ -106,8 +124,8 @@ def _json(form: Mapping[str, str], name: str) -> bytes:
     return data
 
 
-def _whole_number(form: Mapping[str, str], name: str, label: str) -> int:
+def _whole_number(form: Mapping[str, str], name: str, label: str, digits: int = 9) -> int:
     text = form.get(name, "").strip()
-    if not (text.isascii() and text.isdecimal() and len(text) <= 9):
-        raise HTTPException(400, f"{label} must be a whole number of up to 9 digits, got {text!r}.")
+    if not (text.isascii() and text.isdecimal() and len(text) <= digits):
+        raise HTTPException(400, f"{label} must be a whole number of up to {digits} digits, got {text!r}.")
     return int(text)

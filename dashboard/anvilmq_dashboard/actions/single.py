@@ -62,14 +62,14 @@ async def _cancel_job(context: Context, job_id: str) -> str:
     if response.ended_before:
         return "The job had already finished."
     if response.signalled and response.state != types.JOB_STATE_ACTIVE:
-        return "The job will be cancelled when its handler has compensated."
+        return "The job will be cancelled when its compensation or clean-up has finished."
     return "Asked the worker to stop the job." if response.signalled else "Cancelled the job."
 
 
 async def _stop_job(context: Context, job_id: str) -> str:
     reason = audit_reason(context, "Cancelled")
     await context.admin.cancel_job(job_api.CancelJobRequest(job_id=job_id, reason=reason, force=True))
-    return "Cancelled the job without waiting for its compensation."
+    return "Cancelled the job without waiting for its compensation or clean-up."
 
 
 async def _delete_job(context: Context, job_id: str) -> str:
@@ -100,6 +100,12 @@ async def _cancel_flow(context: Context, flow_id: str) -> str:
     )
     stopping = f" Asked workers to stop {response.signalled_count:,} more." if response.signalled_count else ""
     return f"Cancelled {formats.plural(response.cancelled_count, 'job')}.{stopping}"
+
+
+async def _stop_flow(context: Context, flow_id: str) -> str:
+    reason = audit_reason(context, "Cancelled")
+    await context.admin.cancel_flow(flow_api.CancelFlowRequest(flow_id=flow_id, reason=reason, force=True))
+    return "Cancelled the flow without waiting for its clean-up."
 
 
 async def _pause_queue(context: Context, queue: str) -> str:
@@ -159,7 +165,7 @@ async def _describe_job_cancellation(context: Context) -> str:
 
 
 async def _describe_job_stop(context: Context) -> str:
-    return f"Job {context.param('id')} will be cancelled now. The rest of its compensation will not run."
+    return f"Job {context.param('id')} will be cancelled now. The rest of its compensation or clean-up will not run."
 
 
 async def _describe_job_deletion(context: Context) -> str:
@@ -190,9 +196,16 @@ async def _describe_approval(context: Context) -> str:
 
 
 async def _describe_flow_cancellation(context: Context) -> str:
-    counts = await _flow_counts(context)
-    unfinished = counts.waiting + counts.delayed + counts.active + counts.waiting_children
+    request = flow_api.GetFlowRequest(job_id=context.param("id"), depth=30, max_children=1_000)
+    flow = await context.admin.get_flow(request)
+    if any(node.step.cleanup for node in flow_graph.walk(flow.root)):
+        return "The unfinished steps will be cancelled, and then the clean-up steps will run."
+    unfinished = flow.counts.waiting + flow.counts.delayed + flow.counts.active + flow.counts.waiting_children
     return f"{formats.plural(unfinished, 'unfinished job')} will be cancelled."
+
+
+async def _describe_flow_stop(_context: Context) -> str:
+    return "The flow will be cancelled now. The rest of its clean-up will not run, so resources may be left behind."
 
 
 async def _describe_queue_pause(context: Context) -> str:
@@ -205,10 +218,6 @@ async def _describe_queue_pause(context: Context) -> str:
 async def _describe_group_skip(context: Context) -> str:
     group = await _load_group(context)
     return f"{group.group_id} will continue with {formats.plural(group.pending, 'job')}, without the job that failed."
-
-
-async def _flow_counts(context: Context) -> types.JobCounts:
-    return (await context.admin.get_flow(flow_api.GetFlowRequest(job_id=context.param("id"), depth=1))).counts
 
 
 async def _load_group(context: Context) -> queue_api.Group:
@@ -235,6 +244,7 @@ ACTIONS: Final = {
     "retry-step": Action(_retry_step, _describe_step_retry),
     "approve-step": Action(_approve_step, _describe_approval),
     "cancel-flow": Action(_cancel_flow, _describe_flow_cancellation),
+    "stop-flow": Action(_stop_flow, _describe_flow_stop),
     "pause-queue": Action(_pause_queue, _describe_queue_pause),
     "resume-queue": Action(_resume_queue),
     "pause-group": Action(_pause_group),

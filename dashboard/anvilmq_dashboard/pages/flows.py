@@ -1,4 +1,4 @@
-"""The list of flows, and the graph of one flow."""
+"""The lists of flows and approvals, and the graph of one flow."""
 
 from __future__ import annotations
 
@@ -20,9 +20,11 @@ _PAGE_SIZE: Final = 20
 
 
 async def index(context: Context) -> Response:
+    is_awaiting = context.param("state") == "awaiting_approval"
     request = flow_api.ListFlowsRequest(
         queue=context.param("queue"),
-        root_states=filters.states(context),
+        root_states=[] if is_awaiting else filters.states(context),
+        awaiting_approval=is_awaiting,
         page_size=_PAGE_SIZE,
         page_token=context.param("page"),
     )
@@ -34,12 +36,20 @@ async def index(context: Context) -> Response:
     return context.render("flows.html", page=page, counts=counts, queues=queues.queues)
 
 
+async def approvals(context: Context) -> Response:
+    request = flow_api.ListApprovalsRequest(
+        queue=context.param("queue"), page_size=50, page_token=context.param("page")
+    )
+    page, queues = await asyncio.gather(context.admin.list_approvals(request), lookups.list_queues(context))
+    return context.render("approvals.html", page=page, queues=queues.queues)
+
+
 async def show(context: Context) -> Response:
     """Draw the part of a flow that starts at the job in the URL."""
     flow = await context.admin.get_flow(
         flow_api.GetFlowRequest(job_id=context.param("id"), depth=30, max_children=1_000)
     )
-    if flow_steps.is_graph(flow.root):
+    if flow_steps.is_graph(flow.root) or flow.root.step.kind == flow_api.STEP_KIND_FOR_EACH:
         return await _show_graph(context, flow.root)
     nodes = list(flow_graph.walk(flow.root))
     failed = (node.job for node in nodes if node.job.state == types.JOB_STATE_FAILED)
@@ -58,13 +68,15 @@ async def _show_graph(context: Context, root: flow_api.FlowTree) -> Response:
         # Items may have displaced some of the steps.
         request = flow_api.GetFlowRequest(job_id=root.job.job_id, depth=2, max_children=1_000)
         root = (await context.admin.get_flow(request)).root
-    steps = flow_steps.in_running_order(root)
+    steps, top = list(flow_steps.outline(root)), flow_steps.FlowStep(root.job.node_key, root, ())
     start_ms, length_ms = flow_steps.time_range(root, steps, context.info.now_at_ms)
     return context.render(
         "graph.html",
         root=root.job,
         steps=steps,
-        drawing=step_graph.lay_out(steps),
+        top=top,
+        flow_state=flow_steps.describe_flow(root),
+        drawing=None if top.is_loop else step_graph.lay_out([step for step in steps if not step.parents]),
         box_width=step_graph.WIDTH,
         box_height=step_graph.HEIGHT,
         start_ms=start_ms,

@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from anvilmq.tooling import proto_values, time_text
+from anvilmq.tooling import flow_steps, proto_values, time_text
 from anvilmq.tooling.pod_progress import pod_name
 from anvilmq_proto.v1 import types_pb2 as types
 
@@ -24,7 +24,12 @@ _END_OF_YEAR_9999_MS: Final = 253_402_300_799_999
 _OUTCOME_LENGTH: Final = 160
 _FAILED_CHILDREN: Final = re.compile(r"^(child .*?\) failed: )+")
 _COLOUR_CODE: Final = re.compile(r"\x1b\[[0-9;]*m")
-_LABELS: Final = {"non_retryable": "Not retryable", "max_starts": "Started too many times"}
+_LABELS: Final = {
+    "awaiting_signal": "Awaiting approval",
+    "cleanup_failed": "Clean-up failed",
+    "non_retryable": "Not retryable",
+    "max_starts": "Started too many times",
+}
 
 
 def url(path: str, /, **parameters: object) -> str:
@@ -125,17 +130,20 @@ def percent(progress_json: str) -> float | None:
 state_name: Final = cache(partial(proto_values.enum_name, types.JobState))
 
 FILTERS: Final[dict[str, Callable[..., Any]]] = {
+    "decision": flow_steps.describe_decision,
     "duration": duration,
     "enum": enum_field,
     "error_text": proto_values.error_text,
     "exact_duration": time_text.exact,
     "iso": timestamp,
+    "item_name": flow_steps.item_name,
     "label": label,
     "number": "{:,}".format,
     "outcome": outcome,
     "payload_start": payload_start,
     "percent": percent,
     "pod_name": pod_name,
+    "sentence": lambda text: text[:1].upper() + text[1:],
     "shorten": shorten,
     "plural": plural,
     "preview": preview,

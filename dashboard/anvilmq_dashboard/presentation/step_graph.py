@@ -9,10 +9,10 @@ from typing import Final, NamedTuple
 
 from anvilmq.tooling.flow_steps import FlowStep
 
-WIDTH: Final = 150
-HEIGHT: Final = 46
-_COLUMN: Final = WIDTH + 44
-_GAP: Final = 12
+WIDTH: Final = 166
+HEIGHT: Final = 62
+_COLUMN: Final = WIDTH + 40
+_GAP: Final = 16
 _LANE: Final = 4
 """The height of the space that an arrow takes in a column that it only passes through."""
 _MAX_STEPS: Final = 60
@@ -29,18 +29,22 @@ class Box(NamedTuple):
 
 
 class Drawing(NamedTuple):
-    """The boxes, and the SVG path of each arrow."""
+    """The boxes, the SVG path of each arrow, and the position of the line before the clean-up steps, if any."""
 
     boxes: list[Box]
     arrows: list[str]
     width: int
     height: int
+    cleanup_x: int | None = None
 
 
 def lay_out(steps: list[FlowStep]) -> Drawing | None:
     """Return the drawing, or None if it would be too large to read."""
     stages = {step.name: step.stage for step in steps}
+    cleanup = {step.name: step.stage for step in steps if step.node.step.cleanup}
+    # Clean-up waits for every other step, so one line takes the place of those arrows.
     edges = [(name, step.name) for step in steps for name in step.after if name in stages]
+    edges = [(start, end) for start, end in edges if (start in cleanup) == (end in cleanup)]
     if not steps or len(steps) > _MAX_STEPS or len(edges) > _MAX_ARROWS:
         return None
     # Each arrow gets a lane in the columns between its ends, so that it never runs behind another step.
@@ -54,7 +58,8 @@ def lay_out(steps: list[FlowStep]) -> Drawing | None:
     middles, height = _place(columns)
     boxes = [Box(step, step.stage * _COLUMN + 1, middles[step.stage, (step.name,)] - HEIGHT // 2) for step in steps]
     arrows = [_path(route, stages[route[0][0]], middles) for route in routes]
-    return Drawing(boxes, arrows, max(stages.values()) * _COLUMN + WIDTH + 2, height)
+    cleanup_x = min(cleanup.values()) * _COLUMN - (_COLUMN - WIDTH) // 2 if cleanup else None
+    return Drawing(boxes, arrows, max(stages.values()) * _COLUMN + WIDTH + 10, height, cleanup_x)
 
 
 def _place(columns: dict[int, dict[Slot, list[Slot]]]) -> tuple[dict[tuple[int, Slot], int], int]:

@@ -58,7 +58,7 @@ function showDialog(prompt) {
     dialog.replaceChildren(prompt);
     dialog.showModal();
   }
-  dialog.querySelector("[data-close]").focus();
+  dialog.querySelector("[data-close]").focus({ preventScroll: true });
   const nextStep = dialog.querySelector("[data-continue] form");
   if (nextStep) submit(nextStep);
 }

@@ -126,7 +126,7 @@ async def _send(ctx: Context, resource: model.Resource, broker: BrokerView) -> d
             await ctx.events.post(resource, Reason.REQUEST_DENIED, denial, warning=True)
         if resource.adopts:
             await _release_from_other_namespace(ctx, resource)
-        stored = await _upsert(ctx, resource)
+        stored = await _upsert(ctx, resource, broker)
     except model.Malformed as error:
         return plan.failed(resource, Verdict(Reason.INVALID_SPEC, str(error)), now)
     except errors.AnvilError as error:
@@ -186,14 +186,15 @@ def _rejected(ctx: Context, resource: model.Resource, broker: BrokerView, verdic
     if verdict.is_final:
         ctx.registry.rejected[resource.key] = plan.rejection(resource, broker)
         return plan.failed(resource, verdict, now)
-    if verdict.reason is Reason.BROKER_NOT_READY:
+    waits_for_template = verdict.reason is Reason.TEMPLATE_NOT_READY and resource.key.kind == model.FLOW_TEMPLATE
+    if verdict.reason is Reason.BROKER_NOT_READY or waits_for_template:
         # Schedule one retry for the whole namespace instead of one per waiting resource.
         ctx.retry_resync(resource.key.namespace)
     # A definition that is already applied stays Ready during a broker outage.
     return None if plan.is_applied(resource) else plan.failed(resource, verdict, now)
 
 
-async def _upsert(ctx: Context, resource: model.Resource) -> Stored | None:
+async def _upsert(ctx: Context, resource: model.Resource, broker: BrokerView) -> Stored | None:
     """Upsert the definition and return the stored state, or None if the broker has a newer generation."""
     manager, namespace = ctx.settings.manager, resource.key.namespace
     if resource.key.kind == model.JOB_SCHEDULER:
@@ -211,6 +212,13 @@ async def _upsert(ctx: Context, resource: model.Resource) -> Stored | None:
         result = await ctx.brokers.call(
             namespace, "UpsertFlowTemplate", lambda admin: admin.upsert_flow_template(template)
         )
-        stored = Stored(result.template.owner.uid, result.template.owner.generation, result.template.owner.spec_hash)
+        owner, manifest = result.template.owner, {"kind": resource.key.kind, "spec": resource.spec}
+        warnings = tuple(field_paths.translate(warning, manifest) for warning in result.template.warnings)
+        stored = Stored(
+            owner.uid,
+            owner.generation,
+            owner.spec_hash,
+            warnings=None if broker.lacks("graph_composition") else warnings,
+        )
         outcome = result.outcome
     return None if outcome == types_pb2.UPSERT_OUTCOME_STALE_GENERATION else stored

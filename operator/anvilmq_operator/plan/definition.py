@@ -38,6 +38,8 @@ class Stored(msgspec.Struct, frozen=True):
     """None unless this is a scheduler and the broker is new enough to report results."""
     blocker: verdicts.Verdict | None = None
     """The cause that blocks the scheduler's latest run. Only a resync looks this up."""
+    warnings: tuple[str, ...] | None = None
+    """The warnings about a template, if the broker has just checked it."""
 
 
 def stored_of(
@@ -118,7 +120,7 @@ def decide(
         return Step(status=view.paused_status(resource, now_ms))
     # Without a Broker, no other status would show that the definition has stopped working.
     synced = is_applied(resource) and not broker.missing_cause
-    if synced and not drifted:
+    if synced and not drifted and not needs_warnings(resource, broker):
         return Step(status=_synced_status(resource, stored, now_ms))
     obstacle = _obstacle(resource, broker, template)
     if obstacle is not None:
@@ -220,6 +222,11 @@ def _missing_feature(resource: model.Resource, broker: BrokerView) -> str:
     has_deadlines = "overdueAfterSeconds" in resource.spec or resource.spec.get("waitingRuns") == "Latest"
     if has_deadlines or has_handlers(resource):
         needed.append("scheduler_deadlines")
+    steps = resource.spec.get("steps") or ()
+    if resource.spec.keys() & {"finally", "timeoutSeconds"} or any(
+        step.keys() & {"template", "maxFailures"} for step in steps
+    ):
+        needed.append("graph_composition")
     return next((item for item in needed if broker.lacks(item)), "")
 
 
@@ -233,7 +240,9 @@ def _too_old(feature: str, broker: BrokerView) -> verdicts.Verdict:
 def _with_hash(resource: model.Resource, status: dict[str, Any], stored: Stored, now_ms: int) -> dict[str, Any]:
     status["appliedHash"] = stored.spec_hash
     if resource.key.kind == model.FLOW_TEMPLATE:
-        return status | _shape(resource)
+        status = {name: value for name, value in status.items() if name != "warnings" or stored.warnings is None}
+        is_checked = stored.warnings is not None and _has_conditions(resource)
+        return status | _shape(resource) | ({"warnings": list(stored.warnings or ())} if is_checked else {})
     return with_runs(resource, status, stored, now_ms)
 
 
@@ -255,6 +264,16 @@ def during_outage(resource: model.Resource, status: dict[str, Any], now_ms: int)
     if overdue_ms is not None and overdue_ms <= now_ms and not resource.spec.get("suspend"):
         status = with_condition(resource, status, run_health.overdue(overdue_ms, is_overdue=True), now_ms)
     return status
+
+
+def needs_warnings(resource: model.Resource, broker: BrokerView) -> bool:
+    """Return whether a template that an earlier release applied must be sent again, to learn of its warnings."""
+    can_check = broker.state is BrokerState.READY and not broker.lacks("graph_composition")
+    return can_check and _has_conditions(resource) and "warnings" not in resource.status
+
+
+def _has_conditions(resource: model.Resource) -> bool:
+    return any("when" in step for step in resource.spec.get("steps") or ())
 
 
 def has_handlers(resource: model.Resource) -> bool:
@@ -284,8 +303,8 @@ def _shape(resource: model.Resource) -> dict[str, Any]:
     spec = model.parse(resource.spec, TemplateSpec)
     if spec.steps:
         own_queue, _ = inline.step_target(resource.key.name, "")
-        queues = {step.job.queue or own_queue for step in spec.steps if step.job}
-        return {"nodeCount": len(spec.steps), "queues": sorted(queues)}
+        queues = {step.job.queue or own_queue for step in spec.steps_by_field.values() if step.job}
+        return {"nodeCount": len(spec.steps_by_field), "queues": sorted(queues)}
     return {
         "nodeCount": len(spec.nodes),
         "depth": definitions.tree_height(spec.nodes),

@@ -82,7 +82,7 @@ async def running(
         worker = Worker(
             app,
             pools=[
-                Pool(config.queues[first : first + MAX_QUEUES], config.concurrency)
+                Pool(config.queues[first : first + MAX_QUEUES], config.concurrency, detached=pods is not None)
                 for first in range(0, len(config.queues), MAX_QUEUES)
             ],
             prefetch=0,

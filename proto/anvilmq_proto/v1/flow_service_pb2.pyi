@@ -15,11 +15,13 @@ class StepKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     STEP_KIND_FOR_EACH: _ClassVar[StepKind]
     STEP_KIND_SIGNAL: _ClassVar[StepKind]
     STEP_KIND_ROOT: _ClassVar[StepKind]
+    STEP_KIND_TEMPLATE: _ClassVar[StepKind]
 STEP_KIND_UNSPECIFIED: StepKind
 STEP_KIND_JOB: StepKind
 STEP_KIND_FOR_EACH: StepKind
 STEP_KIND_SIGNAL: StepKind
 STEP_KIND_ROOT: StepKind
+STEP_KIND_TEMPLATE: StepKind
 
 class AddFlowRequest(_message.Message):
     __slots__ = ("root",)
@@ -115,19 +117,25 @@ class GetFlowRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., from_root: bool = ..., depth: _Optional[int] = ..., max_children: _Optional[int] = ...) -> None: ...
 
 class FlowTree(_message.Message):
-    __slots__ = ("job", "children", "truncated", "step")
+    __slots__ = ("job", "children", "truncated", "step", "item_json", "decision", "item_counts")
     JOB_FIELD_NUMBER: _ClassVar[int]
     CHILDREN_FIELD_NUMBER: _ClassVar[int]
     TRUNCATED_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
+    ITEM_JSON_FIELD_NUMBER: _ClassVar[int]
+    DECISION_FIELD_NUMBER: _ClassVar[int]
+    ITEM_COUNTS_FIELD_NUMBER: _ClassVar[int]
     job: _types_pb2.Job
     children: _containers.RepeatedCompositeFieldContainer[FlowTree]
     truncated: bool
     step: StepInfo
-    def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowTree, _Mapping]]] = ..., truncated: bool = ..., step: _Optional[_Union[StepInfo, _Mapping]] = ...) -> None: ...
+    item_json: str
+    decision: Decision
+    item_counts: _types_pb2.JobCounts
+    def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowTree, _Mapping]]] = ..., truncated: bool = ..., step: _Optional[_Union[StepInfo, _Mapping]] = ..., item_json: _Optional[str] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., item_counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ...) -> None: ...
 
 class StepInfo(_message.Message):
-    __slots__ = ("kind", "depends_on", "run_if", "optional", "conditional", "parallelism", "signal_timeout_ms")
+    __slots__ = ("kind", "depends_on", "run_if", "optional", "conditional", "parallelism", "signal_timeout_ms", "cleanup", "template", "max_failures", "timeout_ms", "finally_timeout_ms")
     KIND_FIELD_NUMBER: _ClassVar[int]
     DEPENDS_ON_FIELD_NUMBER: _ClassVar[int]
     RUN_IF_FIELD_NUMBER: _ClassVar[int]
@@ -135,6 +143,11 @@ class StepInfo(_message.Message):
     CONDITIONAL_FIELD_NUMBER: _ClassVar[int]
     PARALLELISM_FIELD_NUMBER: _ClassVar[int]
     SIGNAL_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    CLEANUP_FIELD_NUMBER: _ClassVar[int]
+    TEMPLATE_FIELD_NUMBER: _ClassVar[int]
+    MAX_FAILURES_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    FINALLY_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     kind: StepKind
     depends_on: _containers.RepeatedScalarFieldContainer[str]
     run_if: _types_pb2.RunIf
@@ -142,7 +155,12 @@ class StepInfo(_message.Message):
     conditional: bool
     parallelism: int
     signal_timeout_ms: int
-    def __init__(self, kind: _Optional[_Union[StepKind, str]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[_types_pb2.RunIf, str]] = ..., optional: bool = ..., conditional: bool = ..., parallelism: _Optional[int] = ..., signal_timeout_ms: _Optional[int] = ...) -> None: ...
+    cleanup: bool
+    template: str
+    max_failures: int
+    timeout_ms: int
+    finally_timeout_ms: int
+    def __init__(self, kind: _Optional[_Union[StepKind, str]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[_types_pb2.RunIf, str]] = ..., optional: bool = ..., conditional: bool = ..., parallelism: _Optional[int] = ..., signal_timeout_ms: _Optional[int] = ..., cleanup: bool = ..., template: _Optional[str] = ..., max_failures: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., finally_timeout_ms: _Optional[int] = ...) -> None: ...
 
 class GetFlowResponse(_message.Message):
     __slots__ = ("root", "counts")
@@ -159,7 +177,7 @@ class BatchGetFlowsRequest(_message.Message):
     def __init__(self, flow_ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class FlowSummary(_message.Message):
-    __slots__ = ("flow_id", "state", "finish_reason", "finish_message", "created_at_ms", "started_at_ms", "finished_at_ms", "counts", "is_graph")
+    __slots__ = ("flow_id", "state", "finish_reason", "finish_message", "created_at_ms", "started_at_ms", "finished_at_ms", "counts", "is_graph", "waiting_approvals")
     FLOW_ID_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     FINISH_REASON_FIELD_NUMBER: _ClassVar[int]
@@ -169,6 +187,7 @@ class FlowSummary(_message.Message):
     FINISHED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
     IS_GRAPH_FIELD_NUMBER: _ClassVar[int]
+    WAITING_APPROVALS_FIELD_NUMBER: _ClassVar[int]
     flow_id: str
     state: _types_pb2.JobState
     finish_reason: _types_pb2.FinishReason
@@ -178,7 +197,8 @@ class FlowSummary(_message.Message):
     finished_at_ms: int
     counts: _types_pb2.JobCounts
     is_graph: bool
-    def __init__(self, flow_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., finish_message: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., is_graph: bool = ...) -> None: ...
+    waiting_approvals: int
+    def __init__(self, flow_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., finish_message: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., is_graph: bool = ..., waiting_approvals: _Optional[int] = ...) -> None: ...
 
 class BatchGetFlowsResponse(_message.Message):
     __slots__ = ("flows",)
@@ -231,18 +251,20 @@ class GetChildrenValuesResponse(_message.Message):
     def __init__(self, children: _Optional[_Iterable[_Union[ChildValue, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class ListFlowsRequest(_message.Message):
-    __slots__ = ("queue", "template", "root_states", "page_size", "page_token")
+    __slots__ = ("queue", "template", "root_states", "page_size", "page_token", "awaiting_approval")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     TEMPLATE_FIELD_NUMBER: _ClassVar[int]
     ROOT_STATES_FIELD_NUMBER: _ClassVar[int]
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    AWAITING_APPROVAL_FIELD_NUMBER: _ClassVar[int]
     queue: str
     template: str
     root_states: _containers.RepeatedScalarFieldContainer[_types_pb2.JobState]
     page_size: int
     page_token: str
-    def __init__(self, queue: _Optional[str] = ..., template: _Optional[str] = ..., root_states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
+    awaiting_approval: bool
+    def __init__(self, queue: _Optional[str] = ..., template: _Optional[str] = ..., root_states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., awaiting_approval: bool = ...) -> None: ...
 
 class ListFlowsResponse(_message.Message):
     __slots__ = ("roots", "next_page_token")
@@ -251,6 +273,111 @@ class ListFlowsResponse(_message.Message):
     roots: _containers.RepeatedCompositeFieldContainer[_types_pb2.Job]
     next_page_token: str
     def __init__(self, roots: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
+
+class ListApprovalsRequest(_message.Message):
+    __slots__ = ("queue", "job_id", "include_data", "page_size", "page_token")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_DATA_FIELD_NUMBER: _ClassVar[int]
+    PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    job_id: str
+    include_data: bool
+    page_size: int
+    page_token: str
+    def __init__(self, queue: _Optional[str] = ..., job_id: _Optional[str] = ..., include_data: bool = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
+
+class Approval(_message.Message):
+    __slots__ = ("job_id", "step", "queue", "flow_id", "flow_name", "flow_labels", "started_at_ms", "expires_at_ms", "inputs", "next_steps", "truncated", "item_json")
+    class FlowLabelsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    FLOW_ID_FIELD_NUMBER: _ClassVar[int]
+    FLOW_NAME_FIELD_NUMBER: _ClassVar[int]
+    FLOW_LABELS_FIELD_NUMBER: _ClassVar[int]
+    STARTED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    INPUTS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_STEPS_FIELD_NUMBER: _ClassVar[int]
+    TRUNCATED_FIELD_NUMBER: _ClassVar[int]
+    ITEM_JSON_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    step: str
+    queue: str
+    flow_id: str
+    flow_name: str
+    flow_labels: _containers.ScalarMap[str, str]
+    started_at_ms: int
+    expires_at_ms: int
+    inputs: _containers.RepeatedCompositeFieldContainer[StepData]
+    next_steps: _containers.RepeatedCompositeFieldContainer[StepData]
+    truncated: bool
+    item_json: str
+    def __init__(self, job_id: _Optional[str] = ..., step: _Optional[str] = ..., queue: _Optional[str] = ..., flow_id: _Optional[str] = ..., flow_name: _Optional[str] = ..., flow_labels: _Optional[_Mapping[str, str]] = ..., started_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., inputs: _Optional[_Iterable[_Union[StepData, _Mapping]]] = ..., next_steps: _Optional[_Iterable[_Union[StepData, _Mapping]]] = ..., truncated: bool = ..., item_json: _Optional[str] = ...) -> None: ...
+
+class StepData(_message.Message):
+    __slots__ = ("step", "job_id", "state", "data", "content_type", "omitted")
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    CONTENT_TYPE_FIELD_NUMBER: _ClassVar[int]
+    OMITTED_FIELD_NUMBER: _ClassVar[int]
+    step: str
+    job_id: str
+    state: _types_pb2.JobState
+    data: bytes
+    content_type: str
+    omitted: bool
+    def __init__(self, step: _Optional[str] = ..., job_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., omitted: bool = ...) -> None: ...
+
+class ListApprovalsResponse(_message.Message):
+    __slots__ = ("approvals", "next_page_token")
+    APPROVALS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    approvals: _containers.RepeatedCompositeFieldContainer[Approval]
+    next_page_token: str
+    def __init__(self, approvals: _Optional[_Iterable[_Union[Approval, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
+
+class DecideApprovalRequest(_message.Message):
+    __slots__ = ("job_id", "step", "approve_json", "reject_reason", "if_started_at_ms")
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    APPROVE_JSON_FIELD_NUMBER: _ClassVar[int]
+    REJECT_REASON_FIELD_NUMBER: _ClassVar[int]
+    IF_STARTED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    step: str
+    approve_json: str
+    reject_reason: str
+    if_started_at_ms: int
+    def __init__(self, job_id: _Optional[str] = ..., step: _Optional[str] = ..., approve_json: _Optional[str] = ..., reject_reason: _Optional[str] = ..., if_started_at_ms: _Optional[int] = ...) -> None: ...
+
+class Decision(_message.Message):
+    __slots__ = ("approved", "token_name", "decided_at_ms")
+    APPROVED_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_NAME_FIELD_NUMBER: _ClassVar[int]
+    DECIDED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    approved: bool
+    token_name: str
+    decided_at_ms: int
+    def __init__(self, approved: bool = ..., token_name: _Optional[str] = ..., decided_at_ms: _Optional[int] = ...) -> None: ...
+
+class DecideApprovalResponse(_message.Message):
+    __slots__ = ("decision", "existing")
+    DECISION_FIELD_NUMBER: _ClassVar[int]
+    EXISTING_FIELD_NUMBER: _ClassVar[int]
+    decision: Decision
+    existing: bool
+    def __init__(self, decision: _Optional[_Union[Decision, _Mapping]] = ..., existing: bool = ...) -> None: ...
 
 class RetryFlowRequest(_message.Message):
     __slots__ = ("flow_id", "reset_attempts")

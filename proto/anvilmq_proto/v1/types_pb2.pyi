@@ -59,6 +59,8 @@ class FinishReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     FINISH_REASON_DEPENDENCY_FAILED: _ClassVar[FinishReason]
     FINISH_REASON_INVALID_INPUT: _ClassVar[FinishReason]
     FINISH_REASON_SIGNAL_TIMEOUT: _ClassVar[FinishReason]
+    FINISH_REASON_DEADLINE_EXCEEDED: _ClassVar[FinishReason]
+    FINISH_REASON_CLEANUP_FAILED: _ClassVar[FinishReason]
 
 class BackoffKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -194,6 +196,8 @@ FINISH_REASON_CONDITION_NOT_MET: FinishReason
 FINISH_REASON_DEPENDENCY_FAILED: FinishReason
 FINISH_REASON_INVALID_INPUT: FinishReason
 FINISH_REASON_SIGNAL_TIMEOUT: FinishReason
+FINISH_REASON_DEADLINE_EXCEEDED: FinishReason
+FINISH_REASON_CLEANUP_FAILED: FinishReason
 BACKOFF_KIND_UNSPECIFIED: BackoffKind
 BACKOFF_KIND_FIXED: BackoffKind
 BACKOFF_KIND_EXPONENTIAL: BackoffKind
@@ -398,21 +402,23 @@ class JobSpec(_message.Message):
     def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., delay_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., deduplication: _Optional[_Union[Deduplication, _Mapping]] = ..., lifo: bool = ..., run_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., expires_after_ms: _Optional[int] = ..., custom_id: _Optional[str] = ..., history: _Optional[_Union[JobHistory, _Mapping]] = ...) -> None: ...
 
 class FlowNode(_message.Message):
-    __slots__ = ("job", "children", "key", "on_failure", "graph")
+    __slots__ = ("job", "children", "key", "on_failure", "graph", "template")
     JOB_FIELD_NUMBER: _ClassVar[int]
     CHILDREN_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     ON_FAILURE_FIELD_NUMBER: _ClassVar[int]
     GRAPH_FIELD_NUMBER: _ClassVar[int]
+    TEMPLATE_FIELD_NUMBER: _ClassVar[int]
     job: JobSpec
     children: _containers.RepeatedCompositeFieldContainer[FlowNode]
     key: str
     on_failure: ChildFailurePolicy
     graph: Graph
-    def __init__(self, job: _Optional[_Union[JobSpec, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowNode, _Mapping]]] = ..., key: _Optional[str] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., graph: _Optional[_Union[Graph, _Mapping]] = ...) -> None: ...
+    template: TemplateRef
+    def __init__(self, job: _Optional[_Union[JobSpec, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowNode, _Mapping]]] = ..., key: _Optional[str] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., graph: _Optional[_Union[Graph, _Mapping]] = ..., template: _Optional[_Union[TemplateRef, _Mapping]] = ...) -> None: ...
 
 class Graph(_message.Message):
-    __slots__ = ("steps", "name", "labels", "idempotency_key", "idempotency_mode", "policy")
+    __slots__ = ("steps", "name", "labels", "idempotency_key", "idempotency_mode", "policy", "finally_steps", "timeout_ms", "finally_timeout_ms")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -426,16 +432,30 @@ class Graph(_message.Message):
     IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
     IDEMPOTENCY_MODE_FIELD_NUMBER: _ClassVar[int]
     POLICY_FIELD_NUMBER: _ClassVar[int]
+    FINALLY_STEPS_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    FINALLY_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     steps: _containers.RepeatedCompositeFieldContainer[Step]
     name: str
     labels: _containers.ScalarMap[str, str]
     idempotency_key: str
     idempotency_mode: IdempotencyMode
     policy: JobPolicy
-    def __init__(self, steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., name: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ...) -> None: ...
+    finally_steps: _containers.RepeatedCompositeFieldContainer[Step]
+    timeout_ms: int
+    finally_timeout_ms: int
+    def __init__(self, steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., name: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., finally_steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., timeout_ms: _Optional[int] = ..., finally_timeout_ms: _Optional[int] = ...) -> None: ...
+
+class TemplateRef(_message.Message):
+    __slots__ = ("name", "parameters_json")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PARAMETERS_JSON_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    parameters_json: str
+    def __init__(self, name: _Optional[str] = ..., parameters_json: _Optional[str] = ...) -> None: ...
 
 class Step(_message.Message):
-    __slots__ = ("name", "job", "signal", "depends_on", "run_if", "when", "for_each_json", "parallelism", "optional")
+    __slots__ = ("name", "job", "signal", "depends_on", "run_if", "when", "for_each_json", "parallelism", "optional", "template", "max_failures")
     NAME_FIELD_NUMBER: _ClassVar[int]
     JOB_FIELD_NUMBER: _ClassVar[int]
     SIGNAL_FIELD_NUMBER: _ClassVar[int]
@@ -445,6 +465,8 @@ class Step(_message.Message):
     FOR_EACH_JSON_FIELD_NUMBER: _ClassVar[int]
     PARALLELISM_FIELD_NUMBER: _ClassVar[int]
     OPTIONAL_FIELD_NUMBER: _ClassVar[int]
+    TEMPLATE_FIELD_NUMBER: _ClassVar[int]
+    MAX_FAILURES_FIELD_NUMBER: _ClassVar[int]
     name: str
     job: JobSpec
     signal: StepSignal
@@ -454,7 +476,9 @@ class Step(_message.Message):
     for_each_json: str
     parallelism: int
     optional: bool
-    def __init__(self, name: _Optional[str] = ..., job: _Optional[_Union[JobSpec, _Mapping]] = ..., signal: _Optional[_Union[StepSignal, _Mapping]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[RunIf, str]] = ..., when: _Optional[_Union[StepCondition, _Mapping]] = ..., for_each_json: _Optional[str] = ..., parallelism: _Optional[int] = ..., optional: bool = ...) -> None: ...
+    template: TemplateRef
+    max_failures: int
+    def __init__(self, name: _Optional[str] = ..., job: _Optional[_Union[JobSpec, _Mapping]] = ..., signal: _Optional[_Union[StepSignal, _Mapping]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[RunIf, str]] = ..., when: _Optional[_Union[StepCondition, _Mapping]] = ..., for_each_json: _Optional[str] = ..., parallelism: _Optional[int] = ..., optional: bool = ..., template: _Optional[_Union[TemplateRef, _Mapping]] = ..., max_failures: _Optional[int] = ...) -> None: ...
 
 class StepSignal(_message.Message):
     __slots__ = ("timeout_ms",)
@@ -561,7 +585,7 @@ class Checkpoint(_message.Message):
     def __init__(self, kind: _Optional[_Union[CheckpointKind, str]] = ..., name: _Optional[str] = ..., status: _Optional[_Union[CheckpointStatus, str]] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., signal: _Optional[str] = ..., child_job_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., turn: _Optional[int] = ..., after_turn: _Optional[int] = ..., sequence: _Optional[int] = ..., signals: _Optional[_Iterable[str]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., tries: _Optional[int] = ..., failed_tries: _Optional[_Iterable[_Union[FailedTry, _Mapping]]] = ..., abandoned: bool = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "starts_before_retry", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview", "custom_id", "jobless", "checkpoints", "blocked")
+    __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "starts_before_retry", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview", "custom_id", "jobless", "waiting_approvals", "checkpoints", "blocked")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -624,6 +648,7 @@ class Job(_message.Message):
     DATA_PREVIEW_FIELD_NUMBER: _ClassVar[int]
     CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
     JOBLESS_FIELD_NUMBER: _ClassVar[int]
+    WAITING_APPROVALS_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_FIELD_NUMBER: _ClassVar[int]
     job_id: str
@@ -674,9 +699,10 @@ class Job(_message.Message):
     data_preview: bytes
     custom_id: str
     jobless: bool
+    waiting_approvals: int
     checkpoints: _containers.RepeatedCompositeFieldContainer[Checkpoint]
     blocked: Blocked
-    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., starts_before_retry: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: bool = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ..., custom_id: _Optional[str] = ..., jobless: bool = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., starts_before_retry: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: bool = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ..., custom_id: _Optional[str] = ..., jobless: bool = ..., waiting_approvals: _Optional[int] = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ...) -> None: ...
 
 class Blocked(_message.Message):
     __slots__ = ("reason", "message", "job_id", "since_at_ms")

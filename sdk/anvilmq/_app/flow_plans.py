@@ -48,11 +48,13 @@ def plan(flow: Flow) -> Plan:
         )
     graph, shape = flow._to_graph() if isinstance(flow, Pipeline) else (flow, None)  # noqa: SLF001
     specs = dict(graph._specs)  # noqa: SLF001
-    if not specs:
+    if not specs and not any(step.HasField("template") for step in graph._steps.values()):  # noqa: SLF001
         raise ValueError(f"{graph!r} needs at least one step with a job")
+    # The broker chooses the queue of a graph that consists of templates.
+    queue = next((spec.wire.queue for spec in specs.values()), "default")
 
     def handle(find_ref: FindRef, flow_id: str, existing: bool) -> FlowHandle[Any]:
-        root = find_ref(types_pb2.Job(queue=next(iter(specs.values())).wire.queue, name=graph.name, jobless=True))
+        root = find_ref(types_pb2.Job(queue=queue, name=graph.name, jobless=True))
         if shape is None:
             return FlowHandle(root, flow_id, existing=existing)
         return _PipelineHandle(root, flow_id, existing, shape, specs)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Any, TypeVar, overload
+from typing import Any, TypeVar, cast, overload
 
 from anvilmq import durations
 from anvilmq._app import flow_plans
@@ -12,14 +12,17 @@ from anvilmq._app.connection import AppConnection
 from anvilmq._app.flow_plans import Flow
 from anvilmq._jobs import flow_calls, flow_templates
 from anvilmq._jobs.specs import enqueuing, require_children
+from anvilmq._producer.protocols import App
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq._transport.routines import Routine, drive, drive_sync
+from anvilmq.approvals import Approval
+from anvilmq.approvals import fetch as fetch_approvals
 from anvilmq.durations import Duration
 from anvilmq.flows import FlowHandle, Merged
 from anvilmq.graphs import Graph, Pipeline
 from anvilmq.handles import Handle, state_of
 from anvilmq.jobs import JobRef, Spec
-from anvilmq_proto.v1 import flow_service_pb2
+from anvilmq_proto.v1 import flow_service_pb2, types_pb2
 
 R = TypeVar("R")
 
@@ -203,14 +206,37 @@ class FlowCalls(AppConnection):
         forbid_on_loop("run_template")
         return drive_sync(self._run_template(name, parameters, run_key, headers))
 
-    def flow(self, root: JobRef[Any, R], flow_id: str) -> FlowHandle[R]:
-        """Return a handle to an existing flow without contacting the broker.
+    @overload
+    def flow(self, root: JobRef[Any, R], flow_id: str) -> FlowHandle[R]: ...
+    @overload
+    def flow(self, flow_id: str, /) -> FlowHandle[Any]: ...
+    def flow(self, root: JobRef[Any, Any] | str, flow_id: str | None = None) -> FlowHandle[Any]:
+        """Return a handle to an existing flow without contacting the broker, as in `app.flow(flow_id)`.
 
         Args:
-            root: The root job's definition, which determines the result type.
+            root: For a tree, the root job's definition can come before the ID. It determines the result type.
             flow_id: The flow ID.
         """
-        return FlowHandle(root, flow_id)
+        if isinstance(root, str) != (flow_id is None):
+            raise TypeError("pass a flow ID, or the root job's definition and then the flow ID")
+        if isinstance(root, str):
+            return FlowHandle(self._ref_of(types_pb2.Job(queue="flows", name="flow", jobless=True)), root)
+        return FlowHandle(root, flow_id or "")
+
+    async def approvals(self, *, queue: str = "", flow_id: str = "", limit: int = 100) -> list[Approval]:
+        """Return the steps that are waiting for a decision in the queues that the token can read, newest flow first.
+
+        Args:
+            queue: List only the steps that belong to this queue.
+            flow_id: List only the steps of this flow.
+            limit: Maximum number of approvals to return.
+        """
+        return await self.client.run(fetch_approvals, cast("App", self), queue, flow_id, limit)
+
+    def approvals_sync(self, *, queue: str = "", flow_id: str = "", limit: int = 100) -> list[Approval]:
+        """Blocking version of `approvals`, for code that is not running in an event loop."""
+        forbid_on_loop("approvals")
+        return self.client.run(fetch_approvals, cast("App", self), queue, flow_id, limit).result()
 
     def _add_flow(self, flow: Flow, timeout: Duration | None) -> Routine[FlowHandle[Any]]:
         plan, request = flow_plans.plan(flow), flow_service_pb2.AddFlowRequest()

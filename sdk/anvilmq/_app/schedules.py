@@ -55,9 +55,14 @@ class ScheduleCalls(AppConnection):
     def _schedule(self, name: str, flow: Flow | str, options: ScheduleOptions) -> Reply[Scheduler]:
         if isinstance(flow, Graph | Pipeline):
             # The scheduler is checked with a plain job in the flow's queue, because a step has more options.
-            first = flow_plans.plan(flow).specs[0]
-            plain = EncodedJob(types_pb2.JobSpec(queue=first.wire.queue, name=flow.name).SerializeToString(), b"")
-            return self.client.run(schedules.upsert, name, Spec(first.ref, plain, 0), options, flow_plans.to_root(flow))
+            queue = next((spec.wire.queue for spec in flow_plans.plan(flow).specs), "default")
+            job = types_pb2.JobSpec(queue=queue, name=flow.name)
+            plain = Spec(
+                self._ref_of(types_pb2.Job(queue=queue, name=flow.name, jobless=True)),
+                EncodedJob(job.SerializeToString(), b""),
+                0,
+            )
+            return self.client.run(schedules.upsert, name, plain, options, flow_plans.to_root(flow))
         root = flow_plans.to_root(flow) if isinstance(flow, Spec) and flow.children else None
         return self.client.run(schedules.upsert, name, flow, options, root)
 

@@ -13,6 +13,7 @@ from anvilmq._jobs.attempts import Attempt
 from anvilmq._jobs.durable_run import Run
 from anvilmq._jobs.durable_steps import Step
 from anvilmq._jobs.durable_waits import Received
+from anvilmq._jobs.flow_calls import CalledFlow
 from anvilmq._jobs.specs import Spec
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq._transport.routines import Routine, drive, drive_sync
@@ -181,12 +182,18 @@ class DurableCalls:
         """Blocking version of `wait_for_any`, for code that is not running in an event loop."""
         return drive_sync(_any(self._blocking("wait_for_any"), name, signals, timeout))
 
-    async def call(self, name: str, spec: Spec[T]) -> T:
+    @overload
+    async def call(self, name: str, spec: Spec[T]) -> T: ...
+
+    @overload
+    async def call(self, name: str, spec: CalledFlow) -> Any: ...
+
+    async def call(self, name: str, spec: Spec[Any] | CalledFlow) -> Any:
         """Add a child job once, suspend this job until the child has finished, and return the child's result.
 
         Args:
             name: A name that is unique within the job. It becomes the child's key.
-            spec: The job or tree of jobs to run.
+            spec: The job, tree of jobs, `Graph` or `Template` to run.
 
         Raises:
             JobFailed: The child failed.
@@ -196,7 +203,13 @@ class DurableCalls:
         """
         return await drive(durable_calls.call(self._run, name, spec))
 
-    def call_sync(self, name: str, spec: Spec[T]) -> T:
+    @overload
+    def call_sync(self, name: str, spec: Spec[T]) -> T: ...
+
+    @overload
+    def call_sync(self, name: str, spec: CalledFlow) -> Any: ...
+
+    def call_sync(self, name: str, spec: Spec[Any] | CalledFlow) -> Any:
         """Blocking version of `call`, for code that is not running in an event loop."""
         return drive_sync(durable_calls.call(self._blocking("call"), name, spec))
 

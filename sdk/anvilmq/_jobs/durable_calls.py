@@ -9,6 +9,7 @@ from anvilmq import errors
 from anvilmq._codec.option_values import storable_text
 from anvilmq._jobs import flow_calls
 from anvilmq._jobs.durable_run import PERMANENT_ERRORS, Run
+from anvilmq._jobs.flow_calls import CalledFlow
 from anvilmq._jobs.specs import Spec, enqueuing, require_children
 from anvilmq._producer.client import Client
 from anvilmq._transport.routines import Routine
@@ -22,8 +23,9 @@ _MAX_BATCH_BYTES: Final = 2 << 20
 _MAX_SAVED_MESSAGE_BYTES: Final = 512
 
 
-def call(run: Run, name: str, spec: Spec[T]) -> Routine[T]:
-    run.checked(require_children, {name: spec})
+def call(run: Run, name: str, spec: Spec[T] | CalledFlow) -> Routine[T]:
+    if isinstance(spec, Spec) or not isinstance(spec, CalledFlow):
+        run.checked(require_children, {name: spec})
     run.forbid_in_step(name)
     replay, kind, after_turn = run.replay, types.CHECKPOINT_KIND_CALL, run.reserve("call", name)
     stored = replay.find(kind, name)
@@ -36,7 +38,8 @@ def call(run: Run, name: str, spec: Spec[T]) -> Routine[T]:
             child = yield from _first_outcome(run, stored, after_turn)
         if child.state == types.JOB_STATE_COMPLETED:
             subject = f"the result of call {name!r}"
-            return cast("T", run.decode(subject, child.value, child.value_content_type, spec.ref.result_type))
+            result_type = spec.ref.result_type if isinstance(spec, Spec) else Any
+            return cast("T", run.decode(subject, child.value, child.value_content_type, result_type))
     return (yield from run.park(wire.Wait(kind=kind, name=name)))
 
 
@@ -110,14 +113,17 @@ def _children(run: Run) -> Routine[dict[str, flows.ChildValue]]:
     return requests.children or {}
 
 
-def _add(run: Run, name: str, spec: Spec[Any]) -> Routine[None]:
+def _add(run: Run, name: str, spec: Spec[Any] | CalledFlow) -> Routine[None]:
     yield from run.start()
     attempt, requests = run.attempt, _requests(run)
     lease = types.Lease(job_id=attempt.job_id, lease_token=attempt.token)
     middleware = attempt.definition.app.middleware
+    specs = [spec] if isinstance(spec, Spec) else list(spec._specs.values())  # noqa: SLF001
     try:
-        with run.replay.running(), enqueuing(middleware, "add_children", [spec]) as (enqueue, (prepared,)):
-            request = flow_calls.merge_under(lease, {name: prepared})
+        with run.replay.running(), enqueuing(middleware, "add_children", specs) as (enqueue, prepared):
+            request = flow_calls.merge_under(lease, {name: prepared[0]} if isinstance(spec, Spec) else {})
+            if not isinstance(spec, Spec):
+                spec._put(request.children.add(key=name), prepared)  # noqa: SLF001
             request.call = True
             enqueue.job_ids = [(yield requests.client.io.run(lambda: requests.add(request)))]
     except PERMANENT_ERRORS as error:

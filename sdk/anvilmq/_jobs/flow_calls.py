@@ -5,8 +5,8 @@ from __future__ import annotations
 import functools
 import logging
 import secrets
-from collections.abc import Mapping
-from typing import Any, Final, NamedTuple, cast
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple, Protocol, cast, runtime_checkable
 
 import msgspec
 from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
@@ -29,6 +29,15 @@ _GENERATED_KEY_PREFIX: Final = "anvilmq:"
 """Prefix of the idempotency keys that the SDK generates so that it can retry a request safely."""
 _GENERATED_KEY_TTL_MS: Final = 600_000
 _log: Final = logging.getLogger("anvilmq.flows")
+
+
+@runtime_checkable
+class CalledFlow(Protocol):
+    """A `Graph` or a `Template`."""
+
+    _specs: dict[str, Spec[Any]]
+
+    def _put(self, node: types_pb2.FlowNode, specs: Sequence[Spec[Any]]) -> None: ...
 
 
 class AddedFlow(NamedTuple):
@@ -80,12 +89,13 @@ async def merge(
 
 async def _check_features(client: Client, request: Message, timeout_s: float) -> None:
     roots = [request.root] if isinstance(request, pb.AddFlowRequest) else getattr(request, "roots", ())
-    has_graph = any(root.HasField("graph") for root in roots)
-    if (
-        needed := features.of_message(request)
-        if has_graph
-        else features.of_encoded(request.SerializeToString(), type(request))
-    ):
+    if any(not child.HasField("job") for child in getattr(request, "children", ())):
+        needed = features.of_message(request) | {"calling a graph": "graph_composition"}
+    elif any(root.HasField("graph") for root in roots):
+        needed = features.of_message(request)
+    else:
+        needed = features.of_encoded(request.SerializeToString(), type(request))
+    if needed:
         await client.require(needed, timeout_s)
 
 
@@ -181,7 +191,9 @@ def _ensure_key(root: types_pb2.FlowNode) -> bool:
 
 async def _find_flow_id(client: Client, root: types_pb2.FlowNode) -> str:
     job = root.graph if root.HasField("graph") else root.job
-    queue = next((step.job.queue for step in root.graph.steps if step.HasField("job")), root.job.queue)
+    steps = (*root.graph.steps, *root.graph.finally_steps)
+    if not (queue := next((step.job.queue for step in steps if step.HasField("job")), root.job.queue)):
+        return ""  # Only the broker knows the queue of a graph that consists of templates.
     request = receipt_service_pb2.GetReceiptRequest(queue=queue, name=job.name, idempotency_key=job.idempotency_key)
     try:
         return (await client.call(receipt_service_pb2.GetReceiptResponse, request)).receipt.job_id

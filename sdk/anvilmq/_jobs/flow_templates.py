@@ -52,7 +52,7 @@ def _escape_node(node: types_pb2.FlowNode) -> None:
     if node.HasField("graph"):
         # The payloads of steps are already escaped.
         _escape_values(node.graph.labels)
-        for step in node.graph.steps:
+        for step in (*node.graph.steps, *node.graph.finally_steps):
             if step.HasField("job"):
                 _escape_strings(step.job)
         return

@@ -40,7 +40,7 @@ class Reference:
         return f"<reference to {self._name}>"
 
     def __getitem__(self, field: str | int) -> Reference:
-        if not self._name.startswith(("steps.", "item")):
+        if not self._name.startswith(("steps.", "item", "flow.errors")):
             raise TypeError(f"{self!r} cannot be indexed. Only results and items can.")
         if not (type(field) is int and field >= 0) and not (isinstance(field, str) and _FIELD.fullmatch(field)):
             raise ValueError(f'a field must be an index from 0, or a name without . ( ) " or \\, got {field!r}')

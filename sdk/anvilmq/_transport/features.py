@@ -14,6 +14,7 @@ from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerI
 from anvilmq_proto.v1.types_pb2 import JobPolicy, JobSpec
 
 _FIELDS_OF_FEATURE: Final = {
+    "approvals": "ListFlowsRequest.awaiting_approval",
     "backfill": "TriggerSchedulerRequest.tick_at_ms",
     "blocked_jobs": "ReportProgressRequest.blocked",
     "child_removal": """DeleteJobRequest.keep_for_parent CleanQueueRequest.remove_parents
@@ -24,6 +25,8 @@ _FIELDS_OF_FEATURE: Final = {
     "durable_outcomes": "SignalJobRequest.message_id",
     "failure_filters": """JobFilter.search_contents JobFilter.error JobFilter.error_group JobFilter.retrying
         JobFilter.finished_after_at_ms JobFilter.worker_id ListJobsRequest.by_finish_time ListJobsRequest.group_errors""",
+    "graph_composition": """FlowNode.template Graph.finally_steps Graph.timeout_ms Graph.finally_timeout_ms
+        Step.template Step.max_failures""",
     "graphs": "FlowNode.graph",
     "job_controls": """RetryJobRequest.if_state RetryJobRequest.keep_attempts RetryJobRequest.lifo
         RetryJobsRequest.keep_attempts Settlement.uncounted ReportProgressRequest.without_lease

@@ -23,6 +23,7 @@ LONG_RUN_S: Final = 1.0
 """A handler run longer than this pauses prefetching for its pool."""
 COOLDOWN_RUNS: Final = 100
 """Number of short runs after which prefetching resumes."""
+_HIGHEST_STALL_LIMIT: Final = 100
 _WEIGHT: Final = 1 / 16
 """Weight of the latest run time in the moving average."""
 
@@ -37,8 +38,11 @@ def prefetch(slots: int, round_trip_s: float, mean_run_s: float) -> int:
 class Slots:
     """The running and prefetched attempts of one pool. `prefetch` optionally caps the adaptive prefetch count."""
 
-    def __init__(self, pool_id: int, queues: Sequence[str], slots: int, prefetch: int | None = None) -> None:
+    def __init__(
+        self, pool_id: int, queues: Sequence[str], slots: int, prefetch: int | None = None, *, detached: bool = False
+    ) -> None:
         self.pool_id = pool_id
+        self.max_stalled = _HIGHEST_STALL_LIMIT if detached else None
         self.queues = tuple(queues)
         self.slots = slots
         self.open_credit = 0

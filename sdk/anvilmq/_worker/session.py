@@ -290,6 +290,7 @@ class Session:
                 queues=slots.queues,
                 concurrency=slots.slots,
                 handlers=self._handler_limits.get(slots.pool_id),
+                max_stalled=slots.max_stalled,
             )
         for lease in self.leases.held():
             frame.open.resume.add(job_id=lease.job_id, lease_token=lease.token)

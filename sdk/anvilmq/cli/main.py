@@ -14,6 +14,7 @@ from anvilmq.cli import exits
 from anvilmq.cli.commands import (
     add,
     backfill,
+    celery_worker,
     dashboard,
     deduplication,
     dev,
@@ -42,6 +43,7 @@ from anvilmq.cli.connections import open_admin
 from anvilmq.cli.context import Environment
 from anvilmq.cli.input.options import option
 from anvilmq.cli.output.terminal import Terminal
+from anvilmq.cli.overview import Overview
 from anvilmq.cli.registration import HELP_OPTION, register, shared_options, with_signature
 
 if TYPE_CHECKING:
@@ -84,8 +86,9 @@ def _root_command() -> Any:
 
 
 def build_app() -> typer.Typer:
-    """Build the command tree, in the order that `--help` lists it."""
+    """Build the command tree."""
     app = _group(_HELP, *_root_parameters())
+    app.info.cls = Overview
     register(app, "dev", dev.dev, prints_data=False, connects=False)
     register(app, "dashboard", dashboard.dashboard, prints_data=False)
     register(app, "add", add.add)
@@ -158,6 +161,7 @@ def _job_groups() -> typer.Typer:
 def _workers() -> typer.Typer:
     group = _group("Run, list and drain workers.")
     register(group, "run", workers.run, prints_data=False)
+    register(group, "celery", celery_worker.run, prints_data=False)
     register(group, "exec", runners.exec_command, prints_data=False)
     register(group, "http", runners.http_command, prints_data=False)
     register(group, "list", workers.list_workers)
@@ -180,6 +184,7 @@ def _flows() -> typer.Typer:
     register(group, "tree", flows.tree)
     register(group, "steps", flow_steps.steps)
     register(group, "watch", flows.watch)
+    register(group, "approvals", flow_steps.list_approvals)
     register(group, "approve", flow_steps.approve)
     register(group, "reject", flow_steps.reject)
     register(group, "retry", flows.retry)

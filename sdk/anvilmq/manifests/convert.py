@@ -82,8 +82,17 @@ def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_t
         name=name, parameters=[_parameter(param, encode) for param in spec.params]
     )
     if spec.steps:
-        steps = [_step(_with_target(name, step, index), encode) for index, step in enumerate(spec.steps)]
-        message.root.graph.CopyFrom(types_pb2.Graph(name=name, steps=steps))
+        steps = [_step(_with_target(name, step, field), encode) for field, step in spec.steps_by_field.items()]
+        graph = types_pb2.Graph(
+            name=name,
+            steps=steps[: len(spec.steps)],
+            finally_steps=steps[len(spec.steps) :],
+            timeout_ms=_ms(spec.timeout_seconds),
+            finally_timeout_ms=_ms(spec.finally_timeout_seconds),
+        )
+        message.root.graph.CopyFrom(graph)
+    elif spec.finally_steps or spec.timeout_seconds or spec.finally_timeout_seconds:
+        raise ManifestError("nodes: cannot be combined with finally or the time limits; use steps instead")
     by_name: dict[str, types_pb2.FlowNode] = {}
     for index, node in enumerate(spec.nodes):
         if node.job.has_handler:
@@ -160,8 +169,8 @@ def _schedule(spec: specs.SchedulerSpec) -> scheduler_service_pb2.Schedule:
     return message
 
 
-def _with_target(template_name: str, step: specs.Step, index: int) -> specs.Step:
-    job = step.job and inline.resolve(step.job, *inline.step_target(template_name, step.name), f"steps[{index}].job")
+def _with_target(template_name: str, step: specs.Step, field: str) -> specs.Step:
+    job = step.job and inline.resolve(step.job, *inline.step_target(template_name, step.name), f"{field}.job")
     return msgspec.structs.replace(step, job=job)
 
 
@@ -175,7 +184,11 @@ def _step(step: specs.Step, encode: JsonEncoder) -> types_pb2.Step:
         optional=step.optional,
         for_each_json=None if step.for_each is msgspec.UNSET else encode(step.for_each).decode(),
         parallelism=step.parallelism,
+        max_failures=step.max_failures,
     )
+    if step.template:
+        message.template.name = step.template.name
+        message.template.parameters_json = encode(step.template.params).decode()
     if step.when:
         message.when.value_json = encode(step.when.value).decode()
         message.when.in_json.extend(encode(value).decode() for value in step.when.is_in)

@@ -43,9 +43,9 @@ def _translate_path(path: str, document: dict[str, Any]) -> str:
         spec = document["spec"] if is_manifest else document
         job = spec.get("jobTemplate") or {}
         if path.startswith("root.graph."):
-            path = path.removeprefix("root.graph.")
-            if step_path := re.match(r"steps\[(\d+)\]", path):
-                job = spec["steps"][int(step_path[1])].get("job") or {}
+            path = path.removeprefix("root.graph.").replace("finally_steps", "finally")
+            if step_path := re.match(r"(steps|finally)\[(\d+)\]", path):
+                job = spec[step_path[1]][int(step_path[2])].get("job") or {}
         elif path.startswith("nodes."):
             index, path = _node_by_keys(spec["nodes"], path)
             job = spec["nodes"][index]["job"]

@@ -61,7 +61,8 @@ def handlers(kind: str, name: str, spec: Mapping[str, Any]) -> Iterator[dict[str
     if kind == "JobScheduler":
         jobs = {(scheduler_queue(name), name): spec.get("jobTemplate")}
     else:
-        jobs = {step_target(name, step["name"]): step.get("job") for step in spec.get("steps") or ()}
+        steps = [*(spec.get("steps") or ()), *(spec.get("finally") or ())]
+        jobs = {step_target(name, step["name"]): step.get("job") for step in steps}
     for (queue, job_name), job in jobs.items():
         if job and job.keys() & {"pod", "http"}:
             options = {key: job[key] for key in ("pod", "http", *POD_OPTIONS) if key in job}

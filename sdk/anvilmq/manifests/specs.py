@@ -160,6 +160,13 @@ class Signal(_Spec, frozen=True):
     timeout_seconds: PositiveSeconds = 0
 
 
+class StepTemplate(_Spec, frozen=True):
+    """The template that a step runs."""
+
+    name: str
+    params: dict[str, Any] = msgspec.field(default_factory=dict)
+
+
 class Step(_Spec, frozen=True):
     """One step of a graph."""
 
@@ -172,6 +179,8 @@ class Step(_Spec, frozen=True):
     optional: bool = False
     for_each: Any = UNSET
     parallelism: Annotated[int, Meta(ge=1, le=1_000_000)] = 0
+    template: StepTemplate | None = None
+    max_failures: Annotated[int, Meta(ge=0, le=1_000_000)] | None = None
 
 
 class TemplateSpec(_Spec, frozen=True):
@@ -181,6 +190,15 @@ class TemplateSpec(_Spec, frozen=True):
     params: list[Param] = msgspec.field(default_factory=list)
     deletion_policy: Literal["Delete", "Retain"] = "Delete"
     steps: list[Step] = msgspec.field(default_factory=list)
+    finally_steps: list[Step] = msgspec.field(default_factory=list, name="finally")
+    timeout_seconds: PositiveSeconds = 0
+    finally_timeout_seconds: PositiveSeconds = 0
+
+    @property
+    def steps_by_field(self) -> dict[str, Step]:
+        """Every step, including the clean-up steps, by its path in the manifest."""
+        lists = {"steps": self.steps, "finally": self.finally_steps}
+        return {f"{field}[{index}]": step for field, steps in lists.items() for index, step in enumerate(steps)}
 
 
 class RateLimit(_Spec, frozen=True):

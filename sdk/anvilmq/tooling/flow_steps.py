@@ -12,6 +12,8 @@ from anvilmq_proto.v1 import types_pb2 as types
 Phase = Literal["pending", "queued", "running", "awaiting_signal", "completed", "failed", "cancelled", "skipped"]
 
 SKIP_REASONS: Final = (types.FINISH_REASON_CONDITION_NOT_MET, types.FINISH_REASON_DEPENDENCY_FAILED)
+_MAX_ITEMS: Final = 5
+_ITEM_LENGTH: Final = 60
 _PHASES: Final[dict[int, Phase]] = {
     types.JOB_STATE_WAITING: "queued",
     types.JOB_STATE_DELAYED: "queued",
@@ -28,16 +30,33 @@ class FlowStep(NamedTuple):
     Attributes:
         after: The names of the steps that it waits for. Some may have been removed or may not have been fetched.
         stage: The length of the longest chain of steps before it.
+        parents: The names of the loops, items and template steps that contain it, outermost first.
     """
 
     name: str
     node: flows.FlowTree
     after: tuple[str, ...]
     stage: int = 0
+    parents: tuple[str, ...] = ()
+    is_item: bool = False
 
     @property
     def job(self) -> types.Job:
         return self.node.job
+
+    @property
+    def path(self) -> str:
+        """The name that identifies the step in its flow, such as "regions.2.approve"."""
+        return ".".join((*self.parents, self.name))
+
+    @property
+    def label(self) -> str:
+        """The name, or for an item its index and value."""
+        return f"[{self.name}] {item_name(self.node.item_json)}".rstrip() if self.is_item else self.name
+
+    @property
+    def is_loop(self) -> bool:
+        return self.node.step.kind == flows.STEP_KIND_FOR_EACH
 
     @property
     def phase(self) -> Phase:
@@ -51,11 +70,22 @@ class FlowStep(NamedTuple):
 
     @property
     def items(self) -> str:
-        """The progress of a started loop, such as "3/5 items", or an empty string."""
-        job = self.job
-        if self.node.step.kind != flows.STEP_KIND_FOR_EACH or not job.started_at_ms:
+        """The progress of a started loop, such as "196 completed, 4 failed", or an empty string."""
+        job, counts, step = self.job, self.node.item_counts, self.node.step
+        if not self.is_loop or not job.started_at_ms:
             return ""
-        return f"{job.child_count - job.pending_children}/{job.child_count} items"
+        if not self.node.HasField("item_counts"):
+            return (
+                f"{job.child_count - job.pending_children}/{job.child_count} items" if job.child_count else "no items"
+            )
+        has_stopped = step.HasField("max_failures") and counts.failed > step.max_failures
+        totals = {
+            "completed": counts.completed,
+            "failed": counts.failed,
+            "skipped" if has_stopped else "cancelled": counts.cancelled,
+            "unfinished": counts.active + counts.waiting + counts.delayed + counts.waiting_children,
+        }
+        return ", ".join(f"{count} {state}" for state, count in totals.items() if count)
 
     def span(self, now_ms: int) -> tuple[int, int] | None:
         """Return when the step last started and when it ended, or None if it is not running and has not run."""
@@ -66,21 +96,77 @@ class FlowStep(NamedTuple):
 
 
 def is_graph(tree: flows.FlowTree) -> bool:
-    """Return whether a node is the root of a graph."""
-    return tree.step.kind == flows.STEP_KIND_ROOT
+    """Return whether a node is the root of a graph, or a step that runs a template."""
+    return tree.step.kind in (flows.STEP_KIND_ROOT, flows.STEP_KIND_TEMPLATE)
+
+
+def is_cleaning_up(graph: flows.FlowTree) -> bool:
+    """Return whether only the clean-up steps of a graph remain."""
+    remaining = [child.step.cleanup for child in graph.children if not child.job.finished_at_ms]
+    return bool(remaining) and all(remaining)
+
+
+def item_name(item_json: str) -> str:
+    """Shorten the value of an item. Paths and URLs tend to differ at the end, so it loses its middle."""
+    text = item_json[1:].removesuffix('"') or item_json if item_json.startswith('"') else item_json
+    return text if len(text) <= _ITEM_LENGTH else f"{text[: _ITEM_LENGTH // 2]}…{text[-_ITEM_LENGTH // 2 :]}"
+
+
+def describe_decision(decision: flows.Decision) -> str:
+    """Return a phrase such as "approved by ops"."""
+    verb = "approved" if decision.approved else "rejected"
+    return f"{verb} by {decision.token_name}" if decision.token_name else verb
 
 
 def in_running_order(root: flows.FlowTree) -> list[FlowStep]:
     """Return the steps of a graph or the jobs of a tree by stage, and within a stage in the order they were listed."""
+    if root.step.kind == flows.STEP_KIND_FOR_EACH:
+        return [FlowStep(child.job.node_key, child, (), is_item=True) for child in root.children]
     if is_graph(root):
-        steps = [FlowStep(child.job.node_key, child, tuple(child.step.depends_on)) for child in root.children]
+        steps = [
+            FlowStep(child.job.node_key or child.job.name, child, tuple(child.step.depends_on))
+            for child in root.children
+        ]
     else:
         steps = list(_tree_steps(root, root.job.name, ""))
     by_name = {step.name: step for step in steps}
-    stages: dict[str, int] = {}
-    for name in graphlib.TopologicalSorter({step.name: step.after for step in steps}).static_order():
-        stages[name] = max((stages[other] + 1 for other in by_name[name].after), default=0) if name in by_name else -1
+    order = graphlib.TopologicalSorter({step.name: step.after for step in steps}).static_order()
+    ordered, stages = [by_name[name] for name in order if name in by_name], dict[str, int]()
+    # Clean-up steps wait for all of the others.
+    for is_cleanup in (False, True):
+        first = max(stages.values(), default=-1) + 1
+        for step in (step for step in ordered if step.node.step.cleanup == is_cleanup):
+            stages[step.name] = max([first, *(stages.get(other, -1) + 1 for other in step.after)])
     return sorted((step._replace(stage=stages[step.name]) for step in steps), key=lambda step: step.stage)
+
+
+def outline(root: flows.FlowTree, *, fold: bool = True, parents: tuple[str, ...] = ()) -> Iterator[FlowStep]:
+    """Yield the steps in running order, each followed by the steps or items inside it.
+
+    With `fold`, an inner loop lists only its first failed items, and the first ones that contain a waiting approval.
+    """
+    steps = in_running_order(root)
+    if fold and parents and root.step.kind == flows.STEP_KIND_FOR_EACH:
+        failed = [item for item in steps if item.phase == "failed"]
+        steps = failed[:_MAX_ITEMS] + [item for item in steps if awaits_approval(item.node)][:_MAX_ITEMS]
+    for step in steps:
+        yield step._replace(parents=parents)
+        if step.is_loop or is_graph(step.node):
+            yield from outline(step.node, fold=fold, parents=(*parents, step.name))
+
+
+def awaits_approval(node: flows.FlowTree) -> bool:
+    """Return whether a node or one of its descendants is waiting for its signal."""
+    return FlowStep("", node, ()).phase == "awaiting_signal" or any(map(awaits_approval, node.children))
+
+
+def describe_flow(root: flows.FlowTree) -> str:
+    """Return the state of a flow as one word, with separate values for the phases of an unfinished graph."""
+    if root.job.finished_at_ms:
+        return FlowStep("", root, ()).phase
+    if awaits_approval(root):
+        return "awaiting_approval"
+    return "cleaning_up" if is_cleaning_up(root) else "cancelling" if root.job.cancel_requested else "running"
 
 
 def _tree_steps(node: flows.FlowTree, name: str, prefix: str) -> Iterator[FlowStep]:

@@ -49,6 +49,7 @@ async def main(names):
     await simulate_hour(shop, engine)
     paths = await shop.populate() | {"sign-in": "/login", "not-found": "/queue?name=missing"}
     paths["confirmation"] = "/jobs?state=failed&queue=stock"
+    paths["review"] = paths["nested-graph"]
     paths["scheduler"] = "/scheduler?name=sync-stock"
     await engine.advance(4_000)
     sessions = Sessions(lambda _: Loopback(broker), allow_anonymous=True)
@@ -57,8 +58,8 @@ async def main(names):
         page.set_default_timeout(120_000)
         for name in names or paths:
             await page.goto(paths[name])
-            if name == "confirmation":
-                await page.get_by_role("button", name="Delete all…").click()
+            if button := {"confirmation": "Delete all…", "review": "Review…"}.get(name):
+                await page.get_by_role("button", name=button).click()
                 await page.wait_for_selector("dialog dl")
             await capture(page, name)
     await broker.stop()

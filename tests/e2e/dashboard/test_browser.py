@@ -61,9 +61,9 @@ async def test_failed_job_is_found_retried_and_completes_without_a_reload(site, 
 
 async def test_step_is_approved_and_the_drawing_follows_without_a_reload(site, page):
     await sign_in(page, f"/flows/{await site.add_graph()}")
-    await shows(page, "#graph", "Awaiting signal")
+    await shows(page, "#graph", "Awaiting approval")
+    await press(page, "Review…")
     await press(page, "Approve")
-    await press(page, "Approve step")
     await expect(page.locator("#graph a.queued rect")).to_be_visible()
     await site.work("sales")
     await shows(page, "#page-header", "Completed")

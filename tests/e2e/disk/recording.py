@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import os
 import subprocess
 from contextlib import contextmanager
 from pathlib import Path
@@ -44,7 +45,7 @@ class Recording:
         self.log, self.fault = directory / "operations", directory / "fault"
         self.log.touch()
         paths = {
-            "LD_PRELOAD": shim,
+            "LD_PRELOAD": f"{shim} {os.environ.get('LD_PRELOAD', '')}",
             "SHIM_DIRECTORY": directory / "data",
             "SHIM_LOG": self.log,
             "SHIM_FAULT": self.fault,

@@ -47,12 +47,13 @@ def commands(snippet: Snippet) -> list[Command]:
 class Shell:
     """Runs commands in a directory, and stops the background commands on exit."""
 
-    def __init__(self, directory: Path, settings: dict[str, str]) -> None:
+    def __init__(self, directory: Path, settings: dict[str, str], timeout_s: float = _TIMEOUT_S) -> None:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
         inherited.pop("PYTHONSAFEPATH", None)
         path = f"{Path(sys.executable).parent}{os.pathsep}{inherited['PATH']}"
         self._environment = inherited | {"PATH": path, "COLUMNS": "200"} | settings
         self._directory = directory
+        self._timeout_s = timeout_s
         self._running: list[subprocess.Popen[bytes]] = []
 
     def __enter__(self) -> Self:
@@ -84,7 +85,7 @@ class Shell:
             env=self._environment,
             capture_output=True,
             text=True,
-            timeout=_TIMEOUT_S,
+            timeout=self._timeout_s,
             check=False,
         )
         transcript = f"$ {command.line}\n{result.stdout}{result.stderr}"

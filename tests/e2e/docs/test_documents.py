@@ -16,15 +16,17 @@ from tests.e2e.docs.snippets import Command, Shell, Snippet
 from tests.support.broker_process import BrokerProcess, free_ports
 
 _START_S = 30
+# tests/e2e/kubernetes follows the tutorial that needs a cluster.
+_TUTORIALS = sorted({path.name for path in (snippets.ROOT / "docs/tutorial").glob("*.md")} - {"kubernetes.md"})
 
 
-@pytest.mark.parametrize("tutorial", sorted(path.name for path in (snippets.ROOT / "docs/tutorial").glob("*.md")))
+@pytest.mark.parametrize("tutorial", _TUTORIALS)
 def test_each_tutorial_works_as_written(tmp_path: Path, tutorial: str) -> None:
     grpc, http = (f"127.0.0.1:{port}" for port in free_ports(2))
     settings = {"ANVILMQ_GRPC_ADDRESS": grpc, "ANVILMQ_HTTP_ADDRESS": http, "ANVILMQ_URL": grpc}
     with Shell(tmp_path, settings) as shell:
         for snippet in snippets.read(f"docs/tutorial/{tutorial}"):
-            _follow(shell, snippet, http)
+            _follow(shell, _with_ports(snippet, grpc, http), http)
 
 
 def test_readme_examples_work_as_written(tmp_path):
@@ -52,6 +54,12 @@ def test_first_manifest_is_the_example_that_runs_on_kind(page):
 def test_each_guide_works_as_written(tmp_path, page):
     with _broker(tmp_path) as shell:
         for snippet in snippets.read(f"docs/howto/{page}"):
+            _follow(shell, snippet, "")
+
+
+def test_custom_id_example_works_as_written(tmp_path):
+    with _broker(tmp_path) as shell:
+        for snippet in snippets.read("docs/reference/deduplication.md", "## Custom IDs"):
             _follow(shell, snippet, "")
 
 
@@ -89,9 +97,17 @@ def test_broker_flags_in_guides_exist(document: str, broker_help: str) -> None:
     assert flags <= known
 
 
+def _with_ports(snippet: Snippet, grpc: str, http: str) -> Snippet:
+    """Give `anvilmq dev` the test's ports, because it does not read them from the environment."""
+    if not snippet.text.startswith("$ anvilmq dev"):
+        return snippet
+    flags = f"--port {grpc.rpartition(':')[2]} --http-port {http.rpartition(':')[2]} --dashboard-port 0"
+    return snippet._replace(text=f"{snippet.text.strip()} {flags}\n")
+
+
 def _follow(shell: Shell, snippet: Snippet, http: str) -> None:
     shell.follow(snippet)
-    if snippet.title and snippet.text.startswith("$ anvilmq-broker"):
+    if snippet.title and snippet.text.startswith(("$ anvilmq-broker", "$ anvilmq dev")):
         _wait_ready(http)
 
 

@@ -18,11 +18,12 @@ from tests.support.broker_process import BrokerProcess, free_ports
 pytestmark = pytest.mark.timeout(900)
 
 EXTRAS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-COMPANIONS = {"opentelemetry": ["opentelemetry-sdk"]}
+COMPANIONS = {"celery": ["sqlalchemy"], "opentelemetry": ["opentelemetry-sdk"]}
 """The other packages that an extra's page tells the reader to install."""
 PAGES = {
     "sdk": ("retries.md", "", "## Control"),
     "broker": ("back-up-and-restore.md", "", None),
+    "celery": ("migrate-from-celery.md", "", "## Keep your results"),
     "django": ("django.md", "", "## Use Django's tasks"),
     "django-tasks": ("django.md", "", "## Test your code"),
     "opentelemetry": ("tracing.md", "", "## Sentry"),

@@ -42,11 +42,32 @@ def volume(engine):
     engine("volume", "rm", name)
 
 
-def test_jobs_outlive_the_container_in_a_new_named_volume(engine, volume):
+def driver(engine, name):
+    program = (
+        "import grpc; from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse as Info;"
+        "call = grpc.insecure_channel('127.0.0.1:50051').unary_unary('/anvilmq.v1.SystemService/GetServerInfo');"
+        "print(Info.FromString(call(b'')).store_driver)"
+    )
+    return engine("exec", name, "python", "-c", program).strip()
+
+
+def test_jobs_outlive_the_container_in_a_new_named_volume_and_open_without_the_library(engine, volume):
     with broker(engine, f"--volume={volume}:/data") as name:
         job = engine("exec", name, "anvilmq", "add", "mail", "send").strip()
-    with broker(engine, f"--volume={volume}:/data") as name:
+        backup = engine("exec", name, "anvilmq", "admin", "backup", "--quiet").strip()
+    with broker(engine, f"--volume={volume}:/data", "--env=ANVILMQ_LIBSQL_LIBRARY=") as name:
+        assert driver(engine, name) in ("libsql", "sqlite3")
+        assert "is intact (jobs: 1)" in engine("exec", name, "anvilmq", "admin", "verify", backup, "--quiet")
         assert json.loads(engine("exec", name, "anvilmq", "job", "get", job, "--output=json"))["name"] == "send"
+
+
+def test_only_the_engine_loads_the_libsql_library(engine):
+    with broker(engine) as name:
+        assert driver(engine, name) == "sqlite3+libsql"
+        script = 'for map in $(grep -l libsql/libsqlite3 /proc/[0-9]*/maps); do cat "${map%maps}cmdline"; echo; done'
+        (process,) = engine("exec", name, "sh", "-c", script).splitlines()
+        assert "anvilmq_broker.app.engine" in process
+    assert run_python(engine, "from anvilmq_broker.store.db.sqlite.stdlib import *; print(is_libsql())") == "False"
 
 
 def test_broker_runs_as_an_arbitrary_user_without_a_volume(engine):
@@ -61,7 +82,7 @@ def test_unwritable_host_directory_is_reported_with_the_user_id(engine, tmp_path
 
 
 def test_image_has_its_optional_packages(engine):
-    program = "import anvilmq_dashboard, boto3, kopf, psycopg, uvicorn; print(psycopg.pq.__impl__)"
+    program = "import anvilmq_dashboard, boto3, cryptography.x509, kopf, psycopg, uvicorn; print(psycopg.pq.__impl__)"
     assert run_python(engine, program) == "binary"
 
 

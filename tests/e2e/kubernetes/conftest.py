@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.kubernetes import release
 from tools.cluster import chart, lifecycle
 from tools.cluster.kubectl import Kubectl
 
@@ -77,3 +78,15 @@ def temporary_namespace(config):
     finally:
         active.remove(kubectl)
         kubectl("delete", "namespace", kubectl.namespace, "--wait=false", "--ignore-not-found")
+
+
+@pytest.fixture(scope="session")
+def checkout(tmp_path_factory):
+    """Extract the release, and build its images in case the tests are run without `make e2e-cluster`.
+
+    If no other module runs first, a session fixture is set up before pytest enters the cluster's network.
+    """
+    directory = tmp_path_factory.mktemp("release")
+    release.extract(directory)
+    release.build_images(lifecycle.select_engine())
+    return directory

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.e2e.kubernetes import pools, twins
+from tests.e2e.kubernetes import pools, release, twins
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import chart, images, lifecycle
 from tools.cluster.commands import run
@@ -12,28 +12,14 @@ from tools.cluster.kubectl import Kubectl
 
 pytestmark = [pytest.mark.deployed, pytest.mark.exclusive]
 
-COMMIT = "b93a2b5"
-IMAGE = f"{images.REPOSITORY}:{COMMIT}"
 HELM_FLAGS = (f"--namespace={chart.NAMESPACE}", "--wait")
-
-
-@pytest.fixture(scope="session")
-def checkout(tmp_path_factory):
-    """Build the release's image. A session fixture is set up before pytest enters the cluster's network."""
-    directory = tmp_path_factory.mktemp("release")
-    run("git", "archive", f"--output={directory / 'release.tar'}", COMMIT)
-    run("tar", "-xf", directory / "release.tar", "-C", directory)
-    engine = lifecycle.select_engine()
-    if not engine("images", "--quiet", IMAGE):
-        engine.build("--tag", IMAGE, "--file", directory / "images" / "Dockerfile", directory)
-    return directory
 
 
 @pytest.fixture
 def released_chart(cluster, checkout):
-    lifecycle.select_engine().load_into_node(IMAGE)
+    lifecycle.select_engine().load_into_node(release.reference("operator"))
     values = json.loads(run("helm", "get", "values", chart.RELEASE, HELM_FLAGS[0], "--output=json"))
-    values["image"]["tag"] = values["brokerImage"]["tag"] = COMMIT
+    values["image"]["tag"] = values["brokerImage"]["tag"] = release.COMMIT
     try:
         run(
             "helm",

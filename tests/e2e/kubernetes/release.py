@@ -8,17 +8,19 @@ import sys
 import tempfile
 from pathlib import Path
 
+from tools.cluster import images
 from tools.cluster.commands import progress, run
 
-FIRST, LAST = "0c682d2", "88a466e"
+FIRST, LAST = "0c682d2", "b93a2b5"
 COMMIT = os.environ.get("ANVILMQ_TEST_RELEASE", LAST)
-TAG = "0.1.0"
-"""The chart version and default image tag of both releases."""
+TAG = "0.2.0" if COMMIT == LAST else "0.1.0"
+"""The release's chart version and default image tag."""
 NAMES = ("operator", "broker", "worker")
 
 
 def reference(name):
-    return f"e2e.local/anvilmq-{name}:{COMMIT}"
+    """Return the image that contains a program. The last release has one image for all of them."""
+    return f"{images.REPOSITORY}:{COMMIT}" if COMMIT == LAST else f"e2e.local/anvilmq-{name}:{COMMIT}"
 
 
 def default_name(image, tag=TAG):
@@ -35,7 +37,7 @@ def extract(directory):
 
 def build_images(engine):
     """Build the images unless the engine still has them. This downloads packages, so it fails in an offline cluster."""
-    missing = [name for name in NAMES if not engine("images", "--quiet", reference(name))]
+    missing = {reference(name): name for name in NAMES if not engine("images", "--quiet", reference(name))}
     if not missing:
         return
     progress(f"Building the images of release {COMMIT}")
@@ -44,6 +46,7 @@ def build_images(engine):
         extract(checkout)
         if COMMIT == FIRST:
             run(sys.executable, checkout / "scripts" / "images.py", "--context-only")
-        for name in missing:
+        for image, name in missing.items():
             context = checkout / "build" / "images" / name if COMMIT == FIRST else checkout
-            engine.build("--tag", reference(name), "--file", checkout / "images" / name / "Dockerfile", context)
+            dockerfile = checkout / "images" / ("" if COMMIT == LAST else name) / "Dockerfile"
+            engine.build("--tag", image, "--file", dockerfile, context)

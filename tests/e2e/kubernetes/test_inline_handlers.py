@@ -32,7 +32,9 @@ def test_only_a_user_who_can_create_pools_can_add_or_change_a_handler(shared):
         shared("create", "role", user, "--verb=get,create,patch", f"--resource=jobschedulers,flowtemplates{more}")
         shared("create", "rolebinding", user, f"--role={user}", f"--user={user}")
     for job in ({"pod": pod("true")}, {"http": {"url": "http://shop/"}}):
-        for manifest in (resources.scheduler(jobTemplate=job), template(job)):
+        cleaning = template(resources.JOB)
+        cleaning["spec"]["finally"] = [{"name": "c", "job": job}]
+        for manifest in (resources.scheduler(jobTemplate=job), template(job), cleaning):
             assert (is_allowed("planner", manifest), is_allowed("owner", manifest)) == (False, True)
     assert is_allowed("planner", resources.scheduler())
     assert is_allowed("planner", template(resources.JOB))

@@ -76,6 +76,11 @@ def test_pod_jobs_survive_disruptions_without_overlapping(kubectl):
         kubectl("annotate", POOL, "anvilmq.io/reconcile-")
         wait_for_adoption(starts=2)
 
+        # After a second crash, other workers would receive these jobs one at a time.
+        (runner,) = pools.workers(kubectl, "batch")
+        kill_container(kubectl, f"pod/{runner['metadata']['name']}")
+        wait_for_adoption(starts=3)
+
         kubectl("delete", POD)
         kubectl.wait("--for=create", POD)
         kubectl.wait("--for=condition=Ready", POD)
@@ -87,7 +92,7 @@ def test_pod_jobs_survive_disruptions_without_overlapping(kubectl):
         kubectl("create", "--raw", path, "-f", "-", stdin=json.dumps(eviction))
 
         kubectl.patch(POOL, {"spec": {"env": [{"name": "VERSION", "value": "2"}]}})
-        wait_for_adoption(starts=3)
+        wait_for_adoption(starts=4)
         wait_until(lambda: recorded("starts").count(handles[0].id) == 2, "the evicted pod is replaced", timeout=240)
         wait_until(lambda: not kubectl.list("pods,jobs", f"{JOB_PODS}={cancelled.id}"), "the cancelled pod is gone")
 

@@ -4,15 +4,17 @@ The images are loaded onto the node under the chart's default names, and the wor
 """
 
 import json
+from contextlib import contextmanager, nullcontext
 
 import pytest
 import yaml
 
+from anvilmq_proto.v1.types_pb2 import JOB_STATE_DELAYED
 from tests.e2e.kubernetes import load, pools, release, resources
 from tests.e2e.kubernetes.resources import BINDING, BROKER, CLAIM, POD, STATEFULSET
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import chart, examples, images, lifecycle, settings
-from tools.cluster.commands import run
+from tools.cluster.commands import CommandError, run
 from tools.cluster.kubectl import Kubectl
 
 pytestmark = [pytest.mark.deployed, pytest.mark.exclusive]
@@ -23,36 +25,15 @@ UNSERVED_JOB = {"queue": "unserved", "name": "step"}
 NEW_TAG = yaml.safe_load((chart.DIRECTORY / "Chart.yaml").read_text(encoding="utf-8"))["appVersion"]
 
 
-@pytest.fixture(scope="session")
-def checkout(tmp_path_factory):
-    """Extract the release, and build its images in case this module is run without `make e2e-cluster`.
-
-    If no other module runs first, a session fixture is set up before pytest enters the cluster's network.
-    """
-    directory = tmp_path_factory.mktemp("release")
-    release.extract(directory)
-    release.build_images(lifecycle.select_engine())
-    return directory
-
-
 @pytest.fixture
 def released_chart(cluster, checkout):
     engine = lifecycle.select_engine()
+    engine.load_into_node(*{release.reference(name) for name in release.NAMES})
+    # Naming an image on the node is much faster than loading it again.
+    tag = ("exec", f"{settings.CLUSTER_NAME}-control-plane", "ctr", "--namespace=k8s.io", "images", "tag", "--force")
     for name in release.NAMES:
-        engine("tag", release.reference(name), release.default_name(name))
-    engine.load_into_node(*map(release.default_name, release.NAMES))
-    for name in ("operator", "broker"):
-        # The node already has the new image, and naming it there is much faster than loading it again.
-        tag = (
-            "ctr",
-            "--namespace=k8s.io",
-            "images",
-            "tag",
-            "--force",
-            images.IMAGE,
-            release.default_name(name, NEW_TAG),
-        )
-        engine("exec", f"{settings.CLUSTER_NAME}-control-plane", *tag)
+        engine(*tag, release.reference(name), release.default_name(name))
+        engine(*tag, images.IMAGE, release.default_name(name, NEW_TAG))
     try:
         # The operator must still be running to remove finalizers.
         cluster("delete", "flowruns", "--all", "--all-namespaces")
@@ -81,6 +62,55 @@ def identities(kubectl):
     return kubectl.get(CLAIM)["metadata"]["uid"], kubectl.get(BINDING)["data"]["token"], flow_id
 
 
+@contextmanager
+def unfinished_work(kubectl):
+    """Keep a pod job running, a handler sleeping and a graph awaiting approval during the block, then finish them."""
+    waiter = pools.pod_handler("wait", pools.container("until [ -e /tmp/finish ]; do sleep 1; done"))
+    steps = [
+        {"name": "approve", "signal": {}},
+        {"name": "after", "dependsOn": ["approve"], "job": {"queue": "reports", "name": "note", "data": "approved"}},
+    ]
+    kubectl.apply(
+        pools.pool("pods", handlers=[waiter]),
+        resources.resource("FlowTemplate", "gated", {"steps": steps}),
+        resources.run("gated", templateRef={"name": "gated"}),
+    )
+    with pools.connected(kubectl) as app:
+        pod_job, sleeper = app.ref("pods", "wait").add_sync(None), app.ref("reports", "trial").add_sync(None)
+        wait_until(lambda: pools.stored(app, sleeper).state == JOB_STATE_DELAYED, "the handler sleeps")
+        wait_until(lambda: kubectl.list("pods", pools.JOB_PODS), "the job has a pod", 240)
+        (pod,) = kubectl.list("pods", pools.JOB_PODS)
+        name = f"pod/{pod['metadata']['name']}"
+        kubectl.wait("--for=condition=Ready", name)
+        kubectl.wait("--for=jsonpath={.status.flowId}", "flowrun/gated")
+
+        yield
+
+        wait_until(lambda: pools.stored(app, pod_job).starts > 1, "the new runner adopts the pod", 240)
+        kubectl.exec(name, "touch", "/tmp/finish")
+        pod_job.result_sync(timeout=pools.WAIT)
+        assert pools.stored(app, pod_job).attempt == 1
+        assert [item["metadata"]["uid"] for item in kubectl.list("pods", pools.JOB_PODS)] == [pod["metadata"]["uid"]]
+
+        assert pools.stored(app, sleeper).state == JOB_STATE_DELAYED
+        sleeper.promote_sync()
+        assert sleeper.result_sync(timeout=pools.WAIT) == "signed up"
+        assert kubectl("logs", examples.WORKER, "--tail=-1").count("signed up") == 1
+
+        flow_id = kubectl.get("flowrun/gated")["status"]["flowId"]
+        assert "approved" not in kubectl("logs", examples.WORKER, "--tail=-1")
+        kubectl("anvilmq", "flow", "approve", flow_id)
+        kubectl.wait("--for=condition=Succeeded", "flowrun/gated")
+
+
+def assert_old_image_is_refused():
+    operator = Kubectl(chart.NAMESPACE)
+    before = operator.get(chart.OPERATOR)["metadata"]["generation"]
+    with pytest.raises(CommandError, match="appears to be from an earlier release"):
+        run("helm", "upgrade", chart.RELEASE, chart.DIRECTORY, f"--set=image.tag={release.TAG}", *HELM_FLAGS)
+    assert operator.get(chart.OPERATOR)["metadata"]["generation"] == before
+
+
 @pytest.mark.timeout(900)
 def test_plain_helm_upgrade_loses_nothing(released_chart, kubectl):
     code, worker = examples.worker(load.CODE.read_text(encoding="utf-8"))
@@ -94,7 +124,7 @@ def test_plain_helm_upgrade_loses_nothing(released_chart, kubectl):
     kubectl.wait("--for=jsonpath={.status.flowId}", "flowrun/example")
     kubectl.wait_for_rollout(examples.WORKER)
     assert kubectl.get(POD)["spec"]["containers"][0]["image"] == f"anvilmq/broker:{release.TAG}"
-    assert not kubectl.exists("crd/workerpools.anvilmq.io")
+    assert kubectl.exists("crd/workerpools.anvilmq.io") == (release.COMMIT == release.LAST)
     queue = resources.queue("ticks", paused=True)
     if release.COMMIT != release.FIRST:  # The first release has no Queue resource.
         kubectl.apply(queue)
@@ -103,7 +133,11 @@ def test_plain_helm_upgrade_loses_nothing(released_chart, kubectl):
     wait_until(lambda: ticks(kubectl), "the scheduler fires")
     first_tick = ticks(kubectl)[0]
 
-    with load.under_load(kubectl, "release"):
+    assert_old_image_is_refused()
+
+    # Earlier releases have no pod handlers, durable handlers or approvals.
+    work = unfinished_work(kubectl) if release.COMMIT == release.LAST else nullcontext()
+    with work, load.under_load(kubectl, "release"):
         run("helm", "upgrade", chart.RELEASE, chart.DIRECTORY, *HELM_FLAGS)
         kubectl.wait(f"--for=jsonpath={{.status.image}}=anvilmq/broker:{NEW_TAG}", BROKER)
         kubectl.wait_for_rollout(STATEFULSET)

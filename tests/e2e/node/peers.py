@@ -35,12 +35,12 @@ class Peer:
         assert " skipped 0" in output
 
     def undocumented(self) -> list[str]:
-        """List the members that the layer lacks and that the guide's row for their type does not name."""
-        guide = (CLIENT.parents[1] / f"docs/howto/migrate-from-{self.package}.md").read_text()
+        """List the members that the layer lacks and that the reference's row for their type does not name."""
+        page = (CLIENT.parents[1] / f"docs/reference/{self.package}.md").read_text()
         theirs, ours = self._members
         missing = []
         for name in self.types:
-            rows = " ".join(line for line in guide.splitlines() if line.startswith(f"| `{name}` |"))
+            rows = " ".join(line for line in page.splitlines() if line.startswith(f"| `{name}` |"))
             missing += [f"{name}.{member}" for member in theirs[name] - ours[name] if f"`{member}`" not in rows]
         return sorted(missing)
 

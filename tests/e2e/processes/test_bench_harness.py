@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from bench import harness
-from bench.broker import Server
+from bench.broker import Broker, Server
 
 
 class Scripted(Server):
@@ -27,6 +27,13 @@ def test_client_that_dies_fails_the_run(tmp_path, role, before_exit):
     script = f'if [ "$1" = {role} ]; then {before_exit}; exit 3; fi; echo ready; cat >/dev/null'
     with pytest.raises(RuntimeError, match=f"a {role} exited with exit code 3"):
         harness.measure_server(harness.Load("add", 10, 100, producers=1, workers=1), tmp_path, Scripted(script))
+
+
+def test_worker_with_one_slot_needs_one_commit_per_job_in_each_turn(tmp_path):
+    load = harness.Load("bulk", 100, 100, producers=1, workers=1, concurrency=1, prefetch=0, warm_up=0, drain=True)
+    with Broker(tmp_path) as broker:
+        for _ in range(2):
+            assert 100 <= harness.measure_server(load, tmp_path, broker).commits < 125
 
 
 def test_unsupported_workload_is_rejected_before_anything_runs(request):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq import Anvil, JobCancelled, JobFailed
+from anvilmq import Anvil, Job, JobCancelled, JobFailed
 from tests.e2e.processes.worker_process import TIMEOUT_S, WorkerProcess
 from tests.support.broker_process import BrokerProcess
 
@@ -120,6 +120,13 @@ async def test_a_child_over_the_memory_limit_is_replaced(shop):
     with shop.worker(*ISOLATED, "--max-memory", "200Mi"):
         first, second, third = [await shop.run("leak", size) for size in (0, 200 << 20, 0)]
     assert first == second != third
+
+
+async def test_a_handler_can_set_the_time_at_which_it_is_killed(shop):
+    with shop.worker(*ISOLATED, "--concurrency", "1"), pytest.raises(JobFailed, match="killed at its time limit"):
+        await shop.run("overrun")
+    with pytest.raises(RuntimeError, match='isolation="process"'):
+        Job.stub().kill_after("1s")
 
 
 async def test_the_worker_exits_if_its_children_cannot_load_the_app(shop):

@@ -1,4 +1,4 @@
-"""The broker and anvilmq.testing work where libsql is not installed."""
+"""The broker and anvilmq.testing work where libsql is not installed, and the libSQL library cannot be loaded."""
 
 import asyncio
 import re
@@ -35,7 +35,8 @@ def test_testing_env_works_without_libsql():
 
 async def test_broker_without_libsql_keeps_jobs_across_sigkill(tmp_path):
     (tmp_path / "sitecustomize.py").write_text("import sys; sys.modules['libsql'] = None")
-    with BrokerProcess(tmp_path, settings={"PYTHONPATH": str(tmp_path)}) as broker:
+    settings = {"PYTHONPATH": str(tmp_path), "LD_PRELOAD": "", "ANVILMQ_LIBSQL_LIBRARY": str(tmp_path / "missing.so")}
+    with BrokerProcess(tmp_path, settings=settings) as broker:
         load = Load(broker.url)
         async with load.app:
             await load.note.add("survivor")
@@ -47,3 +48,4 @@ async def test_broker_without_libsql_keeps_jobs_across_sigkill(tmp_path):
             assert (await client.get_server_info(GetServerInfoRequest())).store_driver == "sqlite3"
     assert len(load.history.finals) == 1
     assert re.search(r"driver\W+sqlite3", broker.log.read_text())
+    assert "ANVILMQ_LIBSQL_LIBRARY has no effect" in broker.log.read_text()

@@ -52,6 +52,12 @@ def hold_gil(job, seconds):
 
 
 @handler
+def overrun(job, args):
+    job.kill_after("200ms")
+    ctypes.PyDLL(None).sleep(600)
+
+
+@handler
 def run_command(job, args):
     with subprocess.Popen(["sleep", "600"]) as command:
         report(os.getpid(), command.pid)

@@ -8,6 +8,7 @@ import tarfile
 import pytest
 import yaml
 
+from tests.e2e.images import registry
 from tools import release
 from tools.cluster import lifecycle, settings
 from tools.cluster.commands import run
@@ -43,6 +44,16 @@ def test_chart_has_the_version_and_passes_lint():
     metadata = yaml.safe_load(run("helm", "show", "chart", release.CHART))
     assert (metadata["version"], metadata["appVersion"]) == (release.SEMANTIC_VERSION, release.VERSION)
     assert "0 chart(s) failed" in run("helm", "lint", "--strict", "--kube-version=1.34.0", release.CHART)
+
+
+def test_chart_can_be_pushed_to_an_oci_registry_and_rendered_from_it(tmp_path):
+    with registry.serve(tmp_path) as api:
+        charts = f"oci://{api.base_url.netloc.decode()}/team/charts"
+        run("helm", "push", release.CHART, charts, "--plain-http")
+        pulled = run(
+            "helm", "template", "jobs", f"{charts}/anvilmq", f"--version={release.SEMANTIC_VERSION}", "--plain-http"
+        )
+    assert run("helm", "template", "jobs", release.CHART) in pulled
 
 
 def test_manifest_has_the_namespace_every_crd_and_an_operator_that_uses_the_image(image):

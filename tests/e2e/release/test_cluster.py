@@ -9,13 +9,23 @@ import pytest
 
 from tests.e2e.docs import snippets
 from tests.e2e.images import registry
+from tests.e2e.kubernetes import tutorial
 from tools import release
-from tools.cluster import chart, lifecycle, settings
+from tools.cluster import chart, images, lifecycle, settings
 from tools.cluster.commands import run
 from tools.cluster.kubectl import Kubectl
 
 GUIDE = snippets.read("docs/howto/install-on-kubernetes.md")
+_, LOAD_IMAGE, INSTALL_OPERATOR, *INSTALL_PLUGIN = snippets.read(tutorial.PAGE)[0].text.splitlines()
 pytestmark = pytest.mark.timeout(1800)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def tutorial_directory(tmp_path_factory):
+    """Install the plugin before the tests enter the cluster's network, which may have no route to PyPI."""
+    directory = shutil.copytree(release.DIST, tmp_path_factory.mktemp("tutorial") / "downloads")
+    subprocess.run(["bash", "-ec", "\n".join(INSTALL_PLUGIN)], cwd=directory, check=True)
+    return directory
 
 
 @pytest.fixture(scope="module")
@@ -79,6 +89,13 @@ def test_release_files_alone_run_a_job_in_three_commands(engine, kubectl, tmp_pa
     assert_scheduled_job_runs(
         kubectl, kubectl.get("jobscheduler/hello")["spec"]["jobTemplate"]["pod"]["spec"]["containers"][0]["image"]
     )
+
+
+def test_tutorial_works_with_the_release_files_alone(engine, kubectl, tutorial_directory):
+    environment = engine.environment() | {"KIND_CLUSTER_NAME": settings.CLUSTER_NAME}
+    for command in (LOAD_IMAGE, INSTALL_OPERATOR):
+        subprocess.run(["bash", "-c", command], cwd=tutorial_directory, env=environment, check=True)
+    tutorial.follow(tutorial_directory, kubectl.namespace, images.STOCK, tutorial_directory / ".venv/bin")
 
 
 def test_script_installs_without_a_registry_and_upgrades_through_one(engine, kubectl, tmp_path):

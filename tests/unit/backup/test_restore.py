@@ -142,7 +142,7 @@ def test_backup_with_an_older_schema_is_migrated(site, tmp_path):
 
 def edit_with_valid_checksum(path, sql):
     with closing(sqlite3.connect(path)) as connection:
-        connection.executescript(sql)
+        connection.executescript(f"PRAGMA foreign_keys = OFF; {sql}")
     manifest, data = path.with_suffix(".json"), path.read_bytes()
     changes = {"sha256": hashlib.sha256(data).hexdigest(), "sizeBytes": len(data)}
     manifest.write_text(json.dumps(json.loads(manifest.read_text()) | changes))

@@ -32,6 +32,9 @@ OPEN: Final = {
     ".spec.jobTemplate.pod.spec",
     ".spec.steps[].job.pod.metadata",
     ".spec.steps[].job.pod.spec",
+    ".spec.finally[].job.data",
+    ".spec.finally[].job.pod.metadata",
+    ".spec.finally[].job.pod.spec",
     ".spec.env[].valueFrom",
     ".status.kopf",
 }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -17,6 +18,7 @@ class Node:
     status: str = "held"
     result: Any = None
     payload: Any = None
+    created: int = field(default_factory=itertools.count().__next__)
 
     def cancel(self) -> None:
         if self.status not in FINISHED:
@@ -112,7 +114,8 @@ class Model:
         return {name: self.steps[name].result for name in step.reads}
 
     def _loop(self, step: Step) -> None:
-        for index, item in enumerate(step.items):
+        # An item that a retry has recreated is released after the others.
+        for index, item in sorted(enumerate(step.items), key=lambda pair: pair[1].created):
             busy = sum(other.status in ("waiting", *RUNNING) for other in step.items)
             if item.status == "held" and not 0 < step.parallelism <= busy:
                 value = self.steps[step.loops_over].result["items"][index]

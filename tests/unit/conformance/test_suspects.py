@@ -3,8 +3,10 @@
 import pytest
 
 from anvilmq_broker.domain.messages.admin import UpdateJob
+from anvilmq_broker.domain.messages.attempts import LeaseOptions
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.running.suspects import RECHECK_MS
+from anvilmq_broker.store.protocol import Slot
 from tests.support.bundles import QUEUE, complete, new_job, policy, ref, slots
 from tests.support.rules import rule
 
@@ -56,6 +58,16 @@ def test_suspects_spread_over_workers_and_the_rest_is_rechecked_later(store):
     assert [item.slot.worker_id for item in started] == ["a", "b"]
     assert batch.next_ready_at(QUEUE) == store.now_ms + RECHECK_MS
     batch.commit()
+
+
+@rule("1.14")
+@pytest.mark.parametrize(("max_stalled", "expected"), [(99, 1), (100, 3)])
+def test_worker_with_the_highest_stall_limit_receives_suspects_together(store, max_stalled, expected):
+    stall_together(store, 3)
+    batch = store.store.begin(store.now_ms)
+    started = batch.claim(QUEUE, [Slot("runner", leases=LeaseOptions(max_stalled=max_stalled))] * 4)
+    batch.commit()
+    assert len(started) == expected
 
 
 def test_jobs_that_reach_the_front_after_suspects_were_skipped_still_start(store):

@@ -11,25 +11,79 @@ from tests.support.dashboard_site import text_of
 from tests.unit.dashboard.test_actions import confirm, post
 
 
-def action(page, name):
-    return re.search(rf'action="(/actions/{name}\?[^"]+)"', page.text)[1].replace("&amp;", "&")
+def action(page, name, prefix="actions"):
+    return re.search(rf'action="(/{prefix}/{name}\?[^"]+)"', page.text)[1].replace("&amp;", "&")
 
 
 async def test_a_step_can_be_approved_and_the_flow_retried_from_another(site):
     flow_id = await site.add_graph()
     page = await site.http.get(f"/flows/{flow_id}")
     text = text_of(page)
-    assert all(part in text for part in ("publish ← list, repair, approve", "Skipped", "3/3 items", "Awaiting signal"))
+    assert all(
+        part in text for part in ("publish ← list, repair, approve", "Skipped", "3 completed", "Awaiting approval")
+    )
     assert page.text.count('class="arrow"') == 7
     assert "/actions/retry-flow" not in page.text, "only an optional step has failed"
 
-    await confirm(site, await post(site, action(page, "approve-step")))
+    form = await post(site, action(page, "approval", "edit"))
+    assert "Results of the steps before it convert" in text_of(form)
+    invalid = await site.http.post(action(form, "approval", "save"), data={"value": "yes"})
+    assert (invalid.status_code, "not valid JSON" in invalid.text) == (400, True)
+    assert "The step was approved" in (await site.http.post(action(form, "approval", "save"), data={"value": "1"})).text
+    late = await site.http.post(action(form, "rejection", "save"))
+    assert (late.status_code, "was already approved" in late.text) == (409, True)
     await site.work("sales")
     page = await site.http.get(f"/flows/{flow_id}")
-    assert "Awaiting signal" not in text_of(page)
+    assert "Awaiting approval" not in text_of(page)
 
     await confirm(site, await post(site, action(page, "retry-step")))
     assert [job.name for job in await site.claim("sales")] == ["list"]
+
+
+async def test_waiting_approvals_are_listed_and_a_rejection_is_recorded(site):
+    flow_id, other = await site.add_graph(), await site.add_failed_flow(1, 2)
+    filtered = await site.read("/flows?state=awaiting_approval")
+    assert (f"{flow_id} Awaiting approval" in filtered, other in filtered) == (True, False)
+    form = await post(site, action(await site.http.get("/approvals"), "approval", "edit"))
+    await site.http.post(action(form, "rejection", "save"), data={"value": "not JSON", "reason": "<b>too risky"})
+    page = await site.http.get(f"/flows/{flow_id}")
+    assert "&lt;b&gt;too risky" in page.text
+    assert re.search(r"approve ← convert Rejected( by \w+)? (now|\w+ ago)", text_of(page))
+    assert "Nothing is waiting for approval" in await site.read("/approvals")
+
+
+async def test_a_loop_counts_its_items_and_names_them_by_value(site):
+    page = await site.http.get(f"/flows/{await site.add_failed_loop(10)}")
+    assert ("6 completed, 4 failed" in text_of(page), text_of(page).count("albums/2030/")) == (True, 4)
+    items = await site.read(re.search(r'href="(/flows/\w+)">resize', page.text)[1])
+    assert ("[9] albums/2030/0009.jpg Completed" in items, items.count("albums/2030/")) == (True, 10)
+
+
+async def test_nested_steps_are_listed_and_clean_up_can_be_stopped(site):
+    flow_id = await site.add_rollout()
+    page = await site.http.get(f"/flows/{flow_id}")
+    assert all(
+        part in text_of(page)
+        for part in (f"{flow_id} Times out in", "staging Template region", "[0] eu-west", "unlock Clean-up")
+    )
+    assert "regions.0.approve eu-west" in await site.read("/approvals")
+    form = text_of(await post(site, action(page, "approval", "edit")))
+    assert all(part in form for part in ("Item eu-west", "old-cache", "1.4.2"))
+
+    await confirm(site, await post(site, action(page, "cancel-flow")))
+    page = await site.http.get(f"/flows/{flow_id}")
+    assert ("Cleaning up" in text_of(page), "Clean-up times out in" in text_of(page)) == (True, True)
+    await confirm(site, await post(site, action(page, "stop-flow")))
+    assert (f"rollout Cancelled {flow_id}" in await site.read(f"/flows/{flow_id}"), await site.claim("deploys")) == (
+        True,
+        [],
+    )
+
+
+async def test_the_earlier_approval_route_still_works(site):
+    flow_id = await site.add_graph()
+    await confirm(site, await post(site, f"/actions/approve-step?id={flow_id}&signal=approve"))
+    assert [job.name for job in await site.claim("sales")] == ["publish"]
 
 
 async def test_job_pages_explain_waiting_and_skipped_steps(site):
@@ -37,7 +91,7 @@ async def test_job_pages_explain_waiting_and_skipped_steps(site):
     pages = {step.job.node_key: text_of(await site.http.get(f"/jobs/{step.job.job_id}")) for step in flow.root.children}
     assert "It is waiting for approve." in pages["publish"]
     assert "waiting for the signal approve" in pages["approve"]
-    assert "Send signal" in pages["approve"]
+    assert "Review…" in pages["approve"]
     assert "Skipped" in pages["repair"]
 
 

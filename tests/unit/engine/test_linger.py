@@ -55,6 +55,23 @@ class LingerHarness(Harness):
         return 2 in dict(self.resume)
 
 
+@rule("1.18")
+def test_one_commit_removes_a_job_completes_the_next_and_starts_a_third() -> None:
+    harness = LingerHarness(AddJobs([bundles.new_job(policy=bundles.policy(keep_completed=0))] * 5))
+    commits = harness.store.begin = Mock(wraps=harness.store.begin)
+    for done in range(3):
+        deliveries = [one for _, reply in harness.resume if isinstance(reply, Deliveries) for one in reply.deliveries]
+        assert len(deliveries) == 2 + done
+        harness.send(AddCredit(1, [(1, 1)]), 0)
+        harness.settle(bundles.complete(deliveries[done]))
+        assert harness.store.counts()[bundles.QUEUE, State.COMPLETED] == 1
+        assert commits.call_count == done + 1
+        assert harness.engine.wait_ms() == GATHER_MS
+    harness.clock.advance(GATHER_MS)
+    harness.engine.step()
+    assert harness.store.counts() == {(bundles.QUEUE, State.ACTIVE): 2}
+
+
 def test_completions_are_gathered_while_jobs_keep_being_added() -> None:
     harness = LingerHarness()
     harness.settle(bundles.complete(harness.running))

@@ -75,6 +75,8 @@ IN_QUEUE_Q: dict[str, Message] = {
     "FlowService/BatchGetFlows": flow_service_pb2.BatchGetFlowsRequest(flow_ids=[JOB_ID]),
     "FlowService/GetChildrenValues": flow_service_pb2.GetChildrenValuesRequest(job_id=JOB_ID),
     "FlowService/ListFlows": flow_service_pb2.ListFlowsRequest(queue="q"),
+    "FlowService/ListApprovals": flow_service_pb2.ListApprovalsRequest(queue="q"),
+    "FlowService/DecideApproval": flow_service_pb2.DecideApprovalRequest(job_id=JOB_ID, step="go", approve_json=""),
     "FlowService/RetryFlow": flow_service_pb2.RetryFlowRequest(flow_id=JOB_ID),
     "FlowService/CancelFlow": flow_service_pb2.CancelFlowRequest(flow_id=JOB_ID),
     "FlowTemplateService/UpsertFlowTemplate": flow_template_service_pb2.UpsertFlowTemplateRequest(
@@ -163,6 +165,9 @@ async def populated(harness, method):
     if "Redrive" in method:
         await harness.admin.call("UpdateQueue", queue="q", config={"dead_letter_job": "report"})
         await harness.settle(*await harness.start_jobs(), "FAIL", non_retryable=True)
+    if "Approval" in method:
+        steps = [{"name": "go", "signal": {}}, {"name": "run", "job": spec()}]
+        await harness.admin.call("AddFlow", root={"graph": {"steps": steps}})
     await harness.admin.call("AddFlow", root=node(node(), job=spec(idempotency_key="k")))
     for name in ("FlowTemplateService/UpsertFlowTemplate", "SchedulerService/UpsertScheduler"):
         await harness.admin.call(name, IN_QUEUE_Q[name])

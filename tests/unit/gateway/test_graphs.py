@@ -35,7 +35,7 @@ INVALID = [
     ([step("a", run_if="failed")], "[0].run_if", "would never run"),
     ([step("a", when=(1, [{}]))], "[0].when.in_json", "a string, a number, a boolean or null"),
     ([step("a", when=(1, []))], "[0].when", "must list either"),
-    ([types_pb2.Step(name="a")], "[0].job", "either a job or a signal"),
+    ([types_pb2.Step(name="a")], "[0].job", "exactly one of a job, a template and a signal"),
     ([step("a", signal=0)], "", "at least one step with a job"),
     ([], "", "at least one step with a job"),
     (DENSE, "", "at most 10000 dependencies"),

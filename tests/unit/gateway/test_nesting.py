@@ -10,7 +10,7 @@ from anvilmq_broker.domain import nesting
 from anvilmq_broker.domain.flows import parameters, substitution
 from anvilmq_broker.domain.nesting import MAX_DEPTH
 from anvilmq_broker.gateway import validate
-from anvilmq_broker.gateway.convert import schedulers, templates
+from anvilmq_broker.gateway.convert import graphs, schedulers
 from anvilmq_broker.gateway.errors import Rejected
 from anvilmq_proto.v1.scheduler_service_pb2 import FlowTarget
 
@@ -40,7 +40,7 @@ def test_brackets_in_strings_and_closed_siblings_do_not_count():
     "check",
     [
         pytest.param(lambda text: validate.json_text(text, "field", 65_536), id="progress and error details"),
-        pytest.param(lambda text: templates.parse_parameters(text, "field"), id="run parameters"),
+        pytest.param(lambda text: graphs.parse_parameters(text, "field"), id="run parameters"),
         pytest.param(
             lambda text: schedulers._parse_flow_target(FlowTarget(template="t", parameters_json=text), "field"),
             id="scheduler parameters",

@@ -61,6 +61,8 @@ async def test_server_info_lists_supported_features(harness) -> None:
         "durable_handlers",
         "backfill",
         "graphs",
+        "graph_composition",
+        "approvals",
         "custom_ids",
         "retention_counts",
         "worker_settings",

@@ -13,6 +13,9 @@ USUAL_AT_TOP_LEVEL = {"idempotency_key", "group_id", "children", "states", "run_
 PROBABILITIES = {
     "AddFlowMergeRequest.lease": 0.5,
     "CleanQueueRequest.group_id": 0.1,
+    "DecideApprovalRequest.approve_json": 0.9,
+    "DecideApprovalRequest.reject_reason": 0.5,
+    "DecideApprovalRequest.step": 0.7,
     "JobFilter.flow_id": 0.1,
     "JobFilter.queue": 0.6,
     "JobFilter.scheduler": 0.1,

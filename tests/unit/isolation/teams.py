@@ -65,6 +65,8 @@ class Team:
         await self.call("AddJobBulk", jobs=jobs, producer_id="shared", seq=1)
         child = {"job": self.job(), "key": "shared"}
         await self.call("AddFlow", root={"job": self.job(idempotency_key="shared"), "children": [child]})
+        steps = [{"name": "shared", "signal": {}}, {"name": "next", "depends_on": ["shared"], "job": self.job()}]
+        await self.call("AddFlow", root={"graph": {"steps": steps, "labels": {"note": self.secret}}})
         await self._add_definitions()
         self.job_ids = [job.job_id for job in await self.jobs()]
 

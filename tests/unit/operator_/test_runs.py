@@ -184,7 +184,7 @@ async def test_status_lists_the_steps_of_a_graph_in_running_order(harness, admin
     assert (template["nodeCount"], template["queues"]) == (3, ["mail", "reports"])
     await apply(harness, "FlowRun", make_run())
     await poll(harness)
-    assert states() == [("load", "Running", "0/1 items"), ("approve", "Pending", None), ("alert", "Pending", None)]
+    assert states() == [("load", "Running", "1 unfinished"), ("approve", "Pending", None), ("alert", "Pending", None)]
 
     await work(admin, COMPLETE)
     flow_id = harness.status(*RUN)["flowId"]

@@ -40,7 +40,8 @@ IMPLEMENTED = {
         "UpsertFlowTemplate GetFlowTemplate ListFlowTemplates DeleteFlowTemplate RunFlowTemplate"
     ),
     flow_service_pb2: (
-        "AddFlow AddFlowBulk AddFlowMerge GetFlow BatchGetFlows GetChildrenValues ListFlows RetryFlow CancelFlow"
+        "AddFlow AddFlowBulk AddFlowMerge GetFlow BatchGetFlows GetChildrenValues ListFlows RetryFlow CancelFlow "
+        "ListApprovals DecideApproval"
     ),
     system_service_pb2: (
         "GetServerInfo ListDefinitions ReleaseDefinition GetStorageInfo CreateBackup CompactStorage SetMaintenance"
@@ -49,7 +50,7 @@ IMPLEMENTED = {
 RPCS = [(module, name) for module, names in IMPLEMENTED.items() for name in names.split()]
 LONG_TIMEOUTS = dict.fromkeys(
     """AddJobBulk ListJobs SettleJobs SaveSteps UpsertFlowTemplate RunFlowTemplate AddFlow AddFlowBulk AddFlowMerge GetFlow
-    BatchGetFlows ListFlows RetryFlow CancelFlow RedriveJobs RetryJobs PromoteJobs CancelJobs DeleteJobs DrainQueue CleanQueue
+    ListApprovals BatchGetFlows ListFlows RetryFlow CancelFlow RedriveJobs RetryJobs PromoteJobs CancelJobs DeleteJobs DrainQueue CleanQueue
     ObliterateQueue""".split(),
     30,
 ) | dict.fromkeys(["CreateBackup", "CompactStorage"], STORAGE_S)

@@ -73,26 +73,28 @@ def test_oversized_wal_is_truncated(store: StoreDriver, data_dir: Path, monkeypa
     assert log_bytes(data_dir) == 0
 
 
-def test_wal_is_truncated_after_one_idle_second(store: StoreDriver, data_dir: Path, clock: FakeClock) -> None:
-    store.add_one()
-    clock.advance(999)
-    store.store.maintain(idle=True)
-    assert log_bytes(data_dir) > 0
-    clock.advance(1)
+def test_idle_store_truncates_an_unusually_large_wal_once_its_reader_has_finished(
+    store: StoreDriver, data_dir: Path
+) -> None:
+    store.store.database.is_being_copied = True
+    for _ in range(10):
+        store.add_one(data=b"x" * MIB)
     store.store.maintain(idle=False)
-    assert log_bytes(data_dir) > 0
+    store.store.maintain(idle=True)
+    assert log_bytes(data_dir) > 10 * MIB
+    store.store.database.is_being_copied = False
     store.store.maintain(idle=True)
     assert log_bytes(data_dir) == 0
 
 
-def test_idle_store_runs_no_statements(store: StoreDriver, clock: FakeClock) -> None:
+def test_idle_store_keeps_its_wal_and_runs_no_statements(store: StoreDriver, data_dir: Path, clock: FakeClock) -> None:
     store.add_one()
-    clock.advance(1_000)
-    store.store.maintain(idle=True)
+    size = log_bytes(data_dir)
+    clock.advance(60_000)
     calls = recorded(store.store)
-    for _ in range(3):
-        store.store.maintain(idle=True)
+    store.store.maintain(idle=True)
     assert calls == []
+    assert log_bytes(data_dir) == size > 0
 
 
 def recorded(store: SqlStore) -> list[str]:
@@ -225,7 +227,8 @@ def test_startup_releases_the_ballast_when_space_is_low(
 def test_checkpoint_is_postponed_on_a_full_disk(open_store: OpenStore, clock: FakeClock) -> None:
     warnings: list[str] = []
     store = StoreDriver(lambda: open_store(warn=warnings.append), clock)
-    store.add_one()
+    for _ in range(4):
+        store.add_one(data=b"x" * MIB)
     connection = store.store.database.connection
     execute = connection.execute
 
@@ -235,8 +238,7 @@ def test_checkpoint_is_postponed_on_a_full_disk(open_store: OpenStore, clock: Fa
         return execute(sql, args)
 
     connection.execute = full
-    clock.advance(1_000)
-    store.store.maintain(idle=True)
+    store.store.maintain(idle=False)
     connection.execute = execute
     assert "a checkpoint failed" in warnings[0]
     assert not store.store.accepts_adds()

@@ -3,27 +3,42 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.flows import parameters, references, substitution
+from anvilmq_broker.domain.flows import flow, parameters, references, substitution
 from anvilmq_broker.domain.flows.parameters import Parameter
+from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import Condition
 from anvilmq_broker.domain.messages.templates import TemplateSpec
 
+_FLOW_STATES: Final = ('"completed"', '"failed"', '"cancelled"')
+_STEP_STATES: Final = (*_FLOW_STATES, '"skipped"', '"removed"')
 
-def impossible(spec: TemplateSpec) -> Iterator[Rejection]:
+
+def impossible(spec: TemplateSpec, *, states_only: bool = False) -> Iterator[Rejection]:
     """Yield a rejection for each comparison in a valid template that can never match."""
-    for index, node in enumerate(spec.nodes[1:]):
+    for index, node in enumerate(spec.nodes):
         when = node.step and node.step.when
         if (
             when
             and (source := _source(when, spec.parameters))
+            and (source.enum_json or not states_only)
             and (values := parameters.excludes(source, when.options))
         ):
-            field = f"root.graph.steps[{index}].when.{'not_in_json' if when.negated else 'in_json'}"
+            field = f"{flow.path(spec.nodes, index)}.when.{'not_in_json' if when.negated else 'in_json'}"
             problem = f"in step {node.key!r}, the comparison can never match, because the value is always {values}"
-            remedy = "correct the listed values or the parameter's type"
+            remedy = "correct the listed values" + (
+                " or the parameter's type" if source.name or not source.enum_json else ""
+            )
             yield Rejection("TEMPLATE_INVALID", f"{field}: {problem}; {remedy}", field)
+
+
+def impossible_states(nodes: list[NewNode], prefix: str) -> Iterator[Rejection]:
+    """Yield a rejection for each comparison of a state, in a graph that is not a template, that can never match."""
+    for rejection in impossible(TemplateSpec(nodes), states_only=True):
+        message, field = (text.replace("root", prefix, 1) for text in (rejection.message, rejection.field))
+        yield Rejection("INVALID_FIELD", message, field)
 
 
 def _source(when: Condition, declared: Sequence[Parameter]) -> Parameter | None:
@@ -33,6 +48,7 @@ def _source(when: Condition, declared: Sequence[Parameter]) -> Parameter | None:
         return None
     if not substitution.is_placeholder(when.value) or names[0] in substitution.RUN_NAMES:
         return Parameter("")
-    if references.parse(names[0]):
-        return None
+    if reference := references.parse(names[0]):
+        states = _STEP_STATES if reference.step else _FLOW_STATES
+        return Parameter("", enum_json=states) if reference.part == "state" else None
     return next(parameter for parameter in declared if names[0] == f"params.{parameter.name}")

@@ -17,7 +17,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import job, lifecycle
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import Child, ChildPage, FlowTree, GetFlow, MergeFlow, NewNode
-from anvilmq_broker.domain.messages.graphs import StepInfo
+from anvilmq_broker.domain.messages.graphs import StepInfo, StepKind
 from anvilmq_broker.domain.messages.jobs import JobRecord
 from anvilmq_broker.domain.queues import limits, queue_scope
 from anvilmq_broker.domain.state import TERMINAL, ChildFailure, State
@@ -90,7 +90,7 @@ def check_size(
         deepest: Current depth of the flow.
     """
     # The root of a graph is not a job that the user listed, so it does not count.
-    count = existing + len(nodes) - (nodes[0].step is not None)
+    count = existing + len(nodes) - (nodes[0].step is not None and not existing)
     return check_growth(count, max(deepest, *levels(nodes, above)), bounds)
 
 
@@ -105,9 +105,12 @@ def check_growth(count: int, depth: int, bounds: limits.Limits) -> Rejection | N
 
 def path(nodes: Sequence[NewNode], index: int, prefix: str = "root") -> str:
     """Return a node's field path, such as "root.children[2]". For a merge, pass "children" as the prefix."""
-    if nodes[index].step is not None:
-        return f"{prefix}.graph.steps[{index - 1}]" if index else f"{prefix}.graph"
-    steps: list[str] = []
+    node = nodes[index]
+    if node.step is not None and node.parent >= 0:
+        siblings = [other.step for other in nodes[node.parent + 1 : index] if other.step]
+        position = sum(step.cleanup == node.step.cleanup for step in siblings)
+        return f"{path(nodes, node.parent, prefix)}.{'finally_steps' if node.step.cleanup else 'steps'}[{position}]"
+    steps = [] if node.step is None else [".graph"] if node.step.kind is StepKind.ROOT else []
     while (parent := nodes[index].parent) >= 0:
         steps.append(f".children[{_sibling_index(nodes, index)}]")
         index = parent
@@ -119,7 +122,7 @@ def with_node_path(rejection: Rejection, nodes: Sequence[NewNode], index: int, p
     """Prefix a rejection's field with the path of the node that caused it."""
     if not rejection.field:
         return rejection
-    is_graph_root = nodes[index].step is not None and not index
+    is_graph_root = nodes[index].step is not None and nodes[index].parent < 0
     return replace(rejection, field=f"{path(nodes, index, prefix)}{'' if is_graph_root else '.job'}.{rejection.field}")
 
 
@@ -214,7 +217,7 @@ def build_tree(
     Args:
         children: The number and queue of each job's children, in ascending order.
         load: Loads jobs by number. It is called once.
-        steps: If the flow is a graph, its root and steps by number.
+        steps: The roots and steps of the flow's graphs, by number.
     """
     selected: list[int] = []
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import difflib
 import graphlib
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -41,29 +41,35 @@ def check(nodes: Sequence[NewNode], placeholders: Collection[str] | None, prefix
         placeholders: The names of a template's parameters, or None if the graph is not a template.
         prefix: The field path of the root node.
     """
-    steps, field = nodes[1:], f"{prefix}.graph.steps"
-    names = {node.key for node in steps}
+    root = f"{prefix}.graph"
+    steps = {node.key: step_of(node) for node in nodes[1:]}
+    fields: dict[str, str] = {}
     dependencies: dict[str, list[str]] = {}
     edges = reference_count = 0
-    for index, node in enumerate(steps):
+    first_cleanup = len(nodes) - 1 - step_of(nodes[0]).cleanup_steps
+    for index, node in enumerate(nodes[1:]):
+        field = f"{root}.steps[{index}]" if index < first_cleanup else f"{root}.finally_steps[{index - first_cleanup}]"
         try:
             _check_name(node.key, dependencies)
-            used = _check_references(node, names, placeholders, MAX_REFERENCES - reference_count)
-            dependencies[node.key] = _check_dependencies(node, names, used)
+            used = _check_references(node, steps, placeholders, MAX_REFERENCES - reference_count)
+            dependencies[node.key], fields[node.key] = _check_dependencies(node, steps, used), field
             _check_options(node)
         except _Invalid as error:
-            return _rejection(f"{field}[{index}].{error.args[0]}", f"in step {node.key[:64]!r}, {error.args[1]}")
+            name = (
+                "template.parameters_json" if step_of(node).template and error.args[0] == "job.data" else error.args[0]
+            )
+            return _rejection(f"{field}.{name}", f"in step {node.key[:64]!r}, {error.args[1]}")
         edges, reference_count = edges + len(dependencies[node.key]), reference_count + len(used)
         if edges > MAX_EDGES:
             remedy = "let steps depend on one step that depends on the others"
-            return _rejection(field, f"must have at most {MAX_EDGES} dependencies in total; {remedy}")
+            return _rejection(f"{root}.steps", f"must have at most {MAX_EDGES} dependencies in total; {remedy}")
     try:
         graphlib.TopologicalSorter(dependencies).prepare()
     except graphlib.CycleError as error:
         cycle: list[str] = error.args[1][::-1]
         shown = cycle if len(cycle) <= _MAX_CYCLE_NAMES else [*cycle[: _MAX_CYCLE_NAMES - 2], "…", cycle[-1]]
         problem = f"the dependencies form a cycle ({' -> '.join(shown)}); remove one of them"
-        return _rejection(f"{field}[{list(dependencies).index(cycle[0])}].depends_on", problem)
+        return _rejection(f"{fields[cycle[0]]}.depends_on", problem)
     return None
 
 
@@ -79,7 +85,7 @@ def _check_name(name: str, earlier: Collection[str]) -> None:
 
 
 def _check_references(
-    node: NewNode, names: Collection[str], placeholders: Collection[str] | None, limit: int
+    node: NewNode, steps: Mapping[str, Step], placeholders: Collection[str] | None, limit: int
 ) -> list[references.Reference]:
     used: list[references.Reference] = []
     for field, document in documents(node):
@@ -87,10 +93,8 @@ def _check_references(
             for name in substitution.json_names(document):
                 if (reference := references.parse(name)) is None:
                     _check_placeholder(name, placeholders)
-                elif reference.step and reference.step not in names:
-                    raise _Invalid(field, _unknown_step(reference.step, names))
-                elif not reference.step and (field != "job.data" or step_of(node).kind is not StepKind.FOR_EACH):
-                    raise _Invalid(field, "'$(item)' is available only in the data of a step that loops over items")
+                elif problem := _unavailable(reference, step_of(node), field, steps):
+                    raise _Invalid(field, problem)
                 elif len(used) == limit:
                     raise _Invalid(field, f"the graph exceeds the limit of {MAX_REFERENCES} references")
                 else:
@@ -99,6 +103,28 @@ def _check_references(
             problem = str(error)
             raise _Invalid(field, f"the value {problem}" if problem.startswith("is ") else problem) from None
     return used
+
+
+def _unavailable(reference: references.Reference, step: Step, field: str, steps: Mapping[str, Step]) -> str:
+    """Explain why a field of a step cannot use a reference, or return "" if it can."""
+    if reference.part == "item":
+        is_looping = field == "job.data" and step.kind is StepKind.FOR_EACH
+        return "" if is_looping else "'$(item)' is available only in the data of a step that loops over items"
+    if not reference.step:
+        return "" if step.cleanup else f"'$(flow.{reference.part})' is available only in the steps under 'finally'"
+    if problem := _unreachable(reference.step, step, steps):
+        return problem
+    if reference.part == "items" and steps[reference.step].kind is not StepKind.FOR_EACH:
+        return f"step {reference.step!r} has no items, because it is not a loop; use its result"
+    return ""
+
+
+def _unreachable(name: str, step: Step, steps: Mapping[str, Step]) -> str:
+    if name not in steps:
+        return _unknown_step(name, steps)
+    if steps[name].cleanup and not step.cleanup:
+        return f"step {name!r} is under 'finally' and runs last, so only other steps under 'finally' can depend on it"
+    return ""
 
 
 def _check_placeholder(name: str, placeholders: Collection[str] | None) -> None:
@@ -114,12 +140,15 @@ def _check_placeholder(name: str, placeholders: Collection[str] | None) -> None:
         raise SubstitutionError(f"unknown placeholder {f'$({name[:200]})'!r}; {remedy}")
 
 
-def _check_dependencies(node: NewNode, names: Collection[str], used: list[references.Reference]) -> list[str]:
+def _check_dependencies(node: NewNode, steps: Mapping[str, Step], used: list[references.Reference]) -> list[str]:
     step = step_of(node)
     for name in step.depends_on:
-        if name not in names:
-            raise _Invalid("depends_on", _unknown_step(name, names))
+        if problem := _unreachable(name, step, steps):
+            raise _Invalid("depends_on", problem)
     dependencies = list(dict.fromkeys([*step.depends_on, *(reference.step for reference in used if reference.step)]))
+    if step.run_if is RunIf.FAILED and step.cleanup and not any(steps[name].cleanup for name in dependencies):
+        remedy = "compare '$(flow.state)' with 'failed' in a condition instead"
+        raise _Invalid("run_if", f"only other steps under 'finally' are considered, so it would never run; {remedy}")
     if step.run_if is RunIf.FAILED and not dependencies:
         raise _Invalid("run_if", "no dependency can fail, so the step would never run; add the steps to watch")
     return dependencies
@@ -187,14 +216,20 @@ def compile_step(node: NewNode, values: substitution.Values, budget: substitutio
         SubstitutionError: An object or an array is combined with text.
         BudgetExceeded: The inserted values exceed `budget`.
     """
-    compiled, uses = dict[str, bytes](), dict[str, None]()
+    compiled, found = dict[str, bytes](), list[references.Reference]()
     for field, document in documents(node):
         used = {name: reference for name in substitution.json_names(document) if (reference := references.parse(name))}
-        uses |= {reference.step: None for reference in used.values() if reference.step}
+        found += (reference for reference in used.values() if reference.part != "item")
         deferred = dict.fromkeys(used, substitution.DEFERRED)
         compiled[field] = substitution.render_json(document, {**values, **deferred}, budget)
     step = step_of(node)
-    step = replace(step, uses=tuple(uses), depends_on=tuple(dict.fromkeys([*step.depends_on, *uses])))
+    is_required = {reference: reference.part == "result" and not reference.optional for reference in found}
+    step = replace(
+        step,
+        uses=tuple(dict.fromkeys(reference.source for reference in found if is_required[reference])),
+        reads=tuple(dict.fromkeys(reference.source for reference in found if not is_required[reference])),
+        depends_on=tuple(dict.fromkeys([*step.depends_on, *(reference.step for reference in found if reference.step)])),
+    )
     return with_documents(replace(node, step=step), compiled)
 
 
@@ -212,5 +247,6 @@ def info(node: NewNode) -> StepInfo:
     conditional = step.when is not None
     return StepInfo(
         step.kind, job.queue, step.depends_on, step.run_if, step.optional, conditional, step.parallelism,
-        step.timeout_ms, gate,
+        step.timeout_ms, gate, step.cleanup, step.template.name if step.template else "", step.max_failures,
+        step.cleanup_limit_ms,
     )  # fmt: skip

@@ -19,22 +19,45 @@ from anvilmq_broker.domain.messages.adding import NewJob
 
 MAX_FIELDS: Final = 10
 """Maximum number of fields in the path of a reference."""
-FORMS: Final = "'$(steps.NAME.result)', '$(steps.NAME.result.FIELD)', '$(item)' or '$(item.FIELD)'"
+FORMS: Final = (
+    "'$(steps.NAME.result)', '$(steps.NAME.result.FIELD)', '$(steps.NAME.result?)', '$(steps.NAME.state)', "
+    "'$(steps.NAME.error)', '$(steps.NAME.items)', '$(item)', '$(item.FIELD)', '$(flow.state)', '$(flow.error)' or "
+    "'$(flow.errors)'"
+)
 """The valid forms of a reference, for error messages."""
 JSON_TYPES: Final = ("", "application/json")
 UNAVAILABLE: Final = "text/vnd.anvilmq.unavailable"
 """The content type of a loop's result that could not be built. The result is then the reason."""
-_REFERENCE: Final = re.compile(r"(?:steps\.(?P<step>[^.]+)\.result|item)(?P<path>(?:\.[^.\x00-\x1f]+)*)")
+_REFERENCE: Final = re.compile(
+    r"(?:steps\.(?P<step>[^.]+)\.(?P<part>result\??|state|error|items)|flow\.(?P<flow>state|errors?)|(?P<item>item\??))"
+    r"(?P<path>(?:\.[^.\x00-\x1f]+)*)"
+)
 _INDEX: Final = re.compile(r"0|[1-9][0-9]{0,8}")
 _Members = dict[str, msgspec.Raw] | list[msgspec.Raw]
 _decode_members: Final = msgspec.json.Decoder(_Members).decode
 
 
 class Reference(NamedTuple):
-    """A field of a step's result, or of the current item if `step` is empty."""
+    """A field of a step's outcome. If `step` is empty, it is a field of the current item or of the flow's outcome.
+
+    Attributes:
+        part: "result", "state", "error", "errors", "items" or "item".
+        optional: Whether a missing result or field is null.
+    """
 
     step: str
     path: tuple[str, ...]
+    part: str = "result"
+    optional: bool = False
+
+    @property
+    def source(self) -> str:
+        """The key of the value in the sources that `resolve` receives. Step names cannot contain a dot."""
+        return self.step if self.part in ("result", "item") else f"{self.step}.{self.part}"
+
+
+class _NoField(LookupError):
+    """A JSON value does not have a field."""
 
 
 def parse(name: str) -> Reference | None:
@@ -43,14 +66,15 @@ def parse(name: str) -> Reference | None:
     Raises:
         SubstitutionError: The name starts like a reference but is not one.
     """
-    if name.partition(".")[0] not in ("steps", "item"):
+    if name.partition(".")[0] not in ("steps", "item", "item?", "flow"):
         return None
     if (match := _REFERENCE.fullmatch(name)) is None:
         raise SubstitutionError(f"{_quote(name)} is not a valid reference; use {FORMS}")
     path = tuple(match["path"].split(".")[1:])
     if len(path) > MAX_FIELDS:
         raise SubstitutionError(f"{_quote(name)} has {len(path)} fields, but the limit is {MAX_FIELDS}")
-    return Reference(match["step"] or "", path)
+    part = match["part"] or match["flow"] or match["item"]
+    return Reference(match["step"] or "", path, part.removesuffix("?"), part.endswith("?"))
 
 
 def string_fields(job: NewJob) -> list[tuple[str, str]]:
@@ -69,10 +93,10 @@ def is_mentioned(text: str) -> bool:
     return any(_REFERENCE.fullmatch(name) for name in re.findall(r"(?<!\$)\$\(([^()]*)\)", text))
 
 
-def steps_in(document: bytes) -> set[str]:
-    """Return the steps whose results a compiled document refers to."""
+def results_in(document: bytes) -> list[Reference]:
+    """Return the references to results in a compiled document."""
     names = (_name_in(token) for token in document.split(DEFERRED_MARK)[1::2])
-    return {reference.step for name in names if (reference := parse(name)) and reference.step}
+    return [reference for name in names if (reference := parse(name)) and reference.part == "result"]
 
 
 def in_payload(job: NewJob) -> bool:
@@ -91,10 +115,16 @@ class Source:
     """A result or an item. Each object or array in it is parsed at most once, and values keep their original bytes."""
 
     def __init__(self, data: bytes, content_type: str = "") -> None:
+        self._given = data
         self._data = data.strip() or b"null"
         self._content_type = content_type
         self._is_valid: bool | None = None
         self._members: dict[tuple[str, ...], _Members] = {}
+
+    @property
+    def stored(self) -> tuple[bytes, str]:
+        """The value as it was given, and its content type."""
+        return self._given, self._content_type
 
     @property
     def is_json(self) -> bool:
@@ -117,7 +147,7 @@ class Source:
             elif isinstance(members, list) and _INDEX.fullmatch(field) and int(field) < len(members):
                 value = members[int(field)]
             else:
-                raise LookupError(f"has no field {'.'.join(path[: depth + 1])[:200]!r}")
+                raise _NoField(f"has no field {'.'.join(path[: depth + 1])[:200]!r}")
         return bytes(value)
 
     def _members_at(self, path: tuple[str, ...], value: bytes | msgspec.Raw) -> _Members:
@@ -133,7 +163,7 @@ def resolve(document: bytes, sources: Mapping[str, Source], max_bytes: int) -> b
     """Replace the references in a compiled document.
 
     Args:
-        sources: The results by step name, and the item under the empty name.
+        sources: The values by `Reference.source`.
 
     Raises:
         SubstitutionError: A reference has no usable value, or the document would be larger than `max_bytes`.
@@ -165,12 +195,16 @@ def _name_in(token: bytes) -> str:
 def _value(name: str, sources: Mapping[str, Source]) -> bytes:
     reference = parse(name)
     assert reference is not None
-    subject = f"the result of step {reference.step!r}" if reference.step else "the item"
-    if reference.step not in sources:
+    subject = f"the {reference.part}" + (f" of step {reference.step!r}" if reference.step else "")
+    if reference.source not in sources:
+        if reference.optional:
+            return b"null"
         raise SubstitutionError(f"{_quote(name)}: {subject} has been removed")
     try:
-        return sources[reference.step].get(reference.path)
+        return sources[reference.source].get(reference.path)
     except LookupError as error:
+        if reference.optional and isinstance(error, _NoField):
+            return b"null"
         raise SubstitutionError(f"{_quote(name)}: {subject} {error}") from None
 
 

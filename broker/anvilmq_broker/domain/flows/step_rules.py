@@ -13,7 +13,17 @@ from anvilmq_broker.domain.flows import references
 from anvilmq_broker.domain.flows.references import Source
 from anvilmq_broker.domain.flows.substitution import SubstitutionError
 from anvilmq_broker.domain.jobs import lifecycle
-from anvilmq_broker.domain.jobs.job import HELD, UNRESOLVED, Change, Context, Gate, Job, truncate_message
+from anvilmq_broker.domain.jobs.job import (
+    CLEANING,
+    HELD,
+    OWNER,
+    UNRESOLVED,
+    Change,
+    Context,
+    Gate,
+    Job,
+    truncate_message,
+)
 from anvilmq_broker.domain.jobs.transitions import finish
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.graphs import Condition, RunIf, Step, StepKind
@@ -35,10 +45,15 @@ class Outcome(NamedTuple):
     state: int | None = None
     reason: int | None = None
     result_bytes: int = 0
+    cleanup: bool = False
 
     @property
     def completed(self) -> bool:
         return self.state == State.COMPLETED
+
+    @property
+    def unfinished(self) -> bool:
+        return self.state is not None and self.state < State.COMPLETED
 
     @property
     def counts_as_failed(self) -> bool:
@@ -56,9 +71,26 @@ class Outcome(NamedTuple):
             return "was skipped"
         return "failed" if self.state == State.FAILED else "was cancelled"
 
+    @property
+    def status(self) -> str:
+        """The value of `$(steps.NAME.state)` for a finished step."""
+        return "completed" if self.completed else self.verb.removeprefix("was ")
+
+    def error(self, job: Job | None) -> str | None:
+        """The value of `$(steps.NAME.error)` for a finished step. `job` is its job, unless that was removed."""
+        return None if self.completed else job.finish_message if job and job.finish_message else f"it {self.verb}"
+
+    def tolerated(self) -> Outcome:
+        """Return the same outcome, except that it does not count as failed."""
+        return self._replace(
+            optional=True, reason=FinishReason.CONDITION_NOT_MET if self.reason in SKIPPED else self.reason
+        )
+
 
 def skip_for_dependencies(job: Job, step: Step, dependencies: Sequence[Outcome], now_ms: int) -> Change | None:
     """Skip a step if the outcomes of its dependencies do not let it run."""
+    if step.cleanup:
+        dependencies = [outcome if outcome.cleanup else outcome.tolerated() for outcome in dependencies]
     failed = next((outcome for outcome in dependencies if outcome.counts_as_failed), None)
     if failed is not None and step.run_if is RunIf.SUCCEEDED:
         return _skip(job, FinishReason.DEPENDENCY_FAILED, f"step {failed.name!r} {failed.verb}", now_ms)
@@ -81,7 +113,7 @@ def _undecided_by(step: Step, when: Condition, missing: Sequence[Outcome]) -> Ou
 
     A job whose condition uses a skipped step belongs to the same branch, and is skipped with it. An approval is not.
     """
-    needed = references.steps_in(when.value)
+    needed = {reference.step for reference in references.results_in(when.value) if not reference.optional}
     is_approval = step.kind is StepKind.SIGNAL
     return next((one for one in missing if one.name in needed and (is_approval or one.reason not in SKIPPED)), None)
 
@@ -103,7 +135,7 @@ def skip_for_condition(
         return None
     shown = text[:100].decode(errors="ignore")
     # Skipping an approval lets the later steps through, so the comparison must have been meaningful.
-    if is_approval and references.steps_in(when.value) and not _is_comparable(text, when.options):
+    if is_approval and references.results_in(when.value) and not _is_comparable(text, when.options):
         raise SubstitutionError(
             f"its condition cannot be evaluated, because {shown} has another type than [{', '.join(when.options)}]"
         )
@@ -149,10 +181,20 @@ def release(job: Job, context: Context) -> Change:
 
 
 def start(job: Job, now_ms: int, *, new_items: int = 0, timeout_ms: int = 0) -> Change:
-    """Make a step without a job wait for its items or its signal."""
-    expires_at_ms = now_ms + timeout_ms if timeout_ms else 0
+    """Make a node without a job wait for its items, its steps or its signal."""
+    expires_at_ms = job.expires_at_ms if job.is_stopping else now_ms + timeout_ms if timeout_ms else 0
     after = replace(job, started_at_ms=now_ms, pending=job.pending + new_items, expires_at_ms=expires_at_ms)
     return Change(job, replace(after, graph_flags=job.graph_flags & ~UNRESOLVED), events.Kind.AWAITS_CHILDREN)
+
+
+def admit(item: Job, now_ms: int) -> Change:
+    """Give an item that runs a template its place among the running items. It starts when it is next examined."""
+    return Change(item, replace(item, started_at_ms=now_ms), events.Kind.AWAITS_CHILDREN)
+
+
+def skip_item(item: Job, failures: int, now_ms: int) -> Change:
+    """Skip an item of a loop that has exceeded `max_failures`."""
+    return _skip(item, FinishReason.DEPENDENCY_FAILED, f"{failures} of the loop's items had failed", now_ms)
 
 
 def hold_again(job: Job, pending: int, context: Context, restart: Gate | None, **options: bool) -> Change:
@@ -166,9 +208,9 @@ def hold_again(job: Job, pending: int, context: Context, restart: Gate | None, *
     change = lifecycle.retry(job, pending + 1, context, **(options if restart is None else {"reset_attempts": True}))
     if restart is not None:
         change = replace(change, job=replace(change.job, compensates=False, compensating=False))
-    flags = job.graph_flags | HELD | (0 if restart is None else UNRESOLVED)
+    flags = job.graph_flags & ~CLEANING | HELD | (UNRESOLVED if restart is not None or job.graph_flags & OWNER else 0)
     gate = job.gate if restart is None else None if restart == Gate() else restart
-    return replace(change, job=replace(change.job, graph_flags=flags, gate=gate, started_at_ms=0))
+    return replace(change, job=replace(change.job, graph_flags=flags, gate=gate, started_at_ms=0, timed_out=False))
 
 
 def complete(job: Job, result: bytes, now_ms: int, content_type: str = "") -> Change:
@@ -185,11 +227,20 @@ def fail(job: Job, problem: str, now_ms: int) -> Change:
 
 def fail_by_outcomes(job: Job, noun: str, failed: Sequence[Outcome], first: Job | None, context: Context) -> Change:
     """Fail a root or a FOR_EACH step. `first` is the job of the first failed outcome, unless it was removed."""
+    cause: JobRef | None = first.ref if first is not None else None
+    return lifecycle.fail_by_child(job, cause, describe_failures(noun, failed, first), context)
+
+
+def describe_failures(noun: str, failed: Sequence[Outcome], first: Job | None) -> str:
+    """Summarize failed steps or items in one sentence."""
     detail = f": {first.finish_message}" if first is not None and first.finish_message else ""
     others = f" (and {len(failed) - 1} more)" if len(failed) > 1 else ""
-    message = truncate_message(f"{noun} {failed[0].name!r} {failed[0].verb}{others}{detail}")
-    cause: JobRef | None = first.ref if first is not None else None
-    return lifecycle.fail_by_child(job, cause, message, context)
+    return truncate_message(f"{noun} {failed[0].name!r} {failed[0].verb}{others}{detail}")
+
+
+def failed_items(items: Sequence[Outcome]) -> list[Outcome]:
+    """Return the items that count toward `max_failures`."""
+    return [item for item in items if item.counts_as_failed and item.reason not in SKIPPED]
 
 
 def root_causes(steps: Sequence[Outcome]) -> list[Outcome]:

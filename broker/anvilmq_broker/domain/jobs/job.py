@@ -37,6 +37,13 @@ JOBLESS: Final = 4
 """The broker completes this node. It stays held until then, so it is never delivered."""
 UNRESOLVED: Final = 8
 """The results or the item that the node refers to have not been applied yet."""
+OWNER: Final = 16
+"""The node's children wait until it has started and is no longer UNRESOLVED. A graph's root is an owner only if it is
+nested, or has a deadline or clean-up steps."""
+CLEANING: Final = 32
+"""The owner has let its clean-up steps start."""
+CLEANUP: Final = 64
+"""The node is a clean-up step."""
 
 
 class Context(msgspec.Struct, frozen=True):
@@ -98,6 +105,7 @@ class Job(msgspec.Struct, frozen=True):
         durable: Whether the job has checkpoints or signals.
         compensates: Whether the handler has asked to run again if the job is cancelled (rule 10.10).
         compensating: Whether the job has been cancelled, and is finishing its compensation.
+        timed_out: Whether this graph has passed its deadline, and is waiting for clean-up before it fails.
         called: Whether the job's parent called it, and must be woken when it finishes.
         group_id: The job's group, if any. The group then decides the job's position in the ready queue, so the store
             ignores any position that a transition sets.
@@ -151,6 +159,7 @@ class Job(msgspec.Struct, frozen=True):
     custom_id: str = ""
     compensates: bool = False
     compensating: bool = False
+    timed_out: bool = False
 
     @property
     def scheduler(self) -> str:
@@ -193,6 +202,11 @@ class Job(msgspec.Struct, frozen=True):
     def is_jobless(self) -> bool:
         """Whether this is a node of a graph that the broker completes without a worker."""
         return bool(self.graph_flags & JOBLESS)
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether this node without a job was cancelled or timed out, and is waiting for the clean-up below it."""
+        return self.is_jobless and not self.terminal and (self.cancel_requested or self.timed_out)
 
     @property
     def due_at_ms(self) -> int:

@@ -58,7 +58,7 @@ def cancel(job: Job, reason: str, now_ms: int, caused_by: JobRef | None = None) 
     Args:
         caused_by: The scheduled run that replaces this job, which makes the finish reason REPLACED (rule 6.6).
     """
-    if job.terminal or (job.cancel_requested and not job.compensates):
+    if job.terminal or (job.cancel_requested and not job.compensates and not job.is_jobless):
         return None
     with_reason = replace(job, finish_message=reason, caused_by=caused_by, compensates=False)
     if job.state is State.ACTIVE:

@@ -146,6 +146,7 @@ class SendSignal(msgspec.Struct, frozen=True, array_like=True, tag=652):
     content_type: str = ""
     message_id: str = ""
     allowed: list[str] | None = None
+    token_name: str = ""
 
 
 class SentSignal(msgspec.Struct, frozen=True, array_like=True, tag=653):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.attempts import (
     ErrorInfo,
 )
@@ -41,6 +42,7 @@ class AddFlows(msgspec.Struct, frozen=True, array_like=True, tag=18):
     """
 
     flows: list[list[NewNode]]
+    allowed: list[str] | None = None
 
 
 class AddedFlows(msgspec.Struct, frozen=True, array_like=True, tag=115):
@@ -144,6 +146,9 @@ class FlowTree(Value, frozen=True):
     children: list[FlowTree] = []
     truncated: bool = False
     step: StepInfo | None = None
+    decision: Decision | None = None
+    item_counts: dict[int, int] = {}
+    item: str = ""
 
 
 class FlowFound(msgspec.Struct, frozen=True, array_like=True, tag=161):
@@ -216,3 +221,4 @@ class ListFlows(msgspec.Struct, frozen=True, array_like=True, tag=64):
     limit: int = 100
     after: int | None = None
     allowed: list[str] | None = None
+    awaiting_approval: bool = False

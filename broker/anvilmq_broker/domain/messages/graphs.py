@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 from enum import IntEnum
+from typing import Final
 
 from anvilmq_broker.domain.messages.common import Value
+
+DEFAULT_CLEANUP_TIMEOUT_MS: Final = 3_600_000
+MAX_CLEANUP_STEPS: Final = 100
 
 
 class StepKind(IntEnum):
@@ -14,6 +18,7 @@ class StepKind(IntEnum):
     FOR_EACH = 2
     SIGNAL = 3
     ROOT = 4
+    TEMPLATE = 5
 
 
 class RunIf(IntEnum):
@@ -38,6 +43,19 @@ class Condition(Value, frozen=True):
     negated: bool = False
 
 
+class TemplateCall(Value, frozen=True):
+    """The template that a node runs. Its parameters are the data of the node's job.
+
+    Attributes:
+        allowed: The queue patterns of the token that started the flow, or None for every queue.
+        zone: The time zone of the flow's `$(run.date)`.
+    """
+
+    name: str
+    allowed: list[str] | None = None
+    zone: str = ""
+
+
 class Step(Value, frozen=True):
     """The options of a step. The node's key is the step's name, and the job of a FOR_EACH step describes its items.
 
@@ -45,8 +63,14 @@ class Step(Value, frozen=True):
         depends_on: The steps that must finish first. Compiling adds those in `uses`.
         for_each: A JSON document that can contain references, and whose value is the array of items.
         parallelism: Maximum number of items to run at a time, or 0 for no limit.
-        timeout_ms: How long to wait for the signal, or 0 for no limit.
-        uses: The steps whose results this one refers to. Compiling sets it.
+        timeout_ms: How long to wait for the signal or for the node's own steps, or 0 for no limit.
+        uses: The steps whose results this one cannot run without. Compiling sets it.
+        reads: The `Reference.source` of each of its other references to outcomes. Compiling sets it.
+        cleanup: Whether this is one of the `finally` steps of its graph.
+        cleanup_steps: The number of `finally` steps among the node's own steps.
+        cleanup_timeout_ms: Their time limit, or 0 for the default.
+        in_loop: Whether this is an item of a loop over a template.
+        is_tree: Whether the node has expanded a template that is a tree. The tree's root is then its only step.
     """
 
     kind: StepKind
@@ -58,6 +82,19 @@ class Step(Value, frozen=True):
     parallelism: int = 0
     timeout_ms: int = 0
     uses: tuple[str, ...] = ()
+    reads: tuple[str, ...] = ()
+    template: TemplateCall | None = None
+    max_failures: int | None = None
+    cleanup: bool = False
+    cleanup_steps: int = 0
+    cleanup_timeout_ms: int = 0
+    in_loop: bool = False
+    is_tree: bool = False
+
+    @property
+    def cleanup_limit_ms(self) -> int:
+        """The time limit of the node's `finally` steps, or 0 if it has none."""
+        return (self.cleanup_timeout_ms or DEFAULT_CLEANUP_TIMEOUT_MS) if self.cleanup_steps else 0
 
 
 class StepInfo(Value, frozen=True):
@@ -77,3 +114,7 @@ class StepInfo(Value, frozen=True):
     parallelism: int = 0
     timeout_ms: int = 0
     gate: tuple[int, int, bool] = (0, 0, False)
+    cleanup: bool = False
+    template: str = ""
+    max_failures: int | None = None
+    cleanup_limit_ms: int = 0

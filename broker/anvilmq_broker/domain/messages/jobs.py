@@ -26,6 +26,7 @@ class CancelJob(msgspec.Struct, frozen=True, array_like=True, tag=8):
     cascade: bool = False
     allowed: list[str] | None = None
     force: bool = False
+    token_name: str = ""
 
 
 class CancelledJob(msgspec.Struct, frozen=True, array_like=True, tag=108):
@@ -213,6 +214,7 @@ class JobRecord(Value, frozen=True):
     checkpoints: list[Checkpoint] | None = None
     jobless: bool = False
     blocked: Blocked | None = None
+    waiting_approvals: int = 0
 
 
 class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):

@@ -135,6 +135,8 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
         "ListFlows": Rule(READ, QueueCheck.LIST),
         "RetryFlow": Rule(ADMIN, QueueCheck.STORED),
         "CancelFlow": Rule(ADMIN, QueueCheck.STORED),
+        "ListApprovals": Rule(READ, QueueCheck.LIST),
+        "DecideApproval": Rule(ADD, QueueCheck.STORED),
     },
     "FlowTemplateService": {
         "UpsertFlowTemplate": Rule(ADD, QueueCheck.ITEMS, override=_OWN_TEMPLATE),

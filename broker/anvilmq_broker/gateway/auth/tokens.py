@@ -26,6 +26,7 @@ class Caller:
 
     Attributes:
         name: Name of the entry in the tokens file. Entries with the same name share an identity.
+        token_name: The name to record for an action. It is empty when authentication is disabled.
         digest: SHA-256 of the token. It is empty when authentication is disabled.
         grants: Queue patterns by scope. In a pattern, `*` matches any sequence of characters.
     """
@@ -33,6 +34,7 @@ class Caller:
     def __init__(self, name: str, digest: bytes, grants: Mapping[str, Sequence[str]]) -> None:
         self.name = name
         self.digest = digest
+        self.token_name = name if digest else ""
         self._identity_tag = identity_tag(name.removesuffix(_ROTATED_SUFFIX)) if digest else ""
         self.grants = {scope: tuple(patterns) for scope, patterns in grants.items() if patterns}
         self._regexes = {scope: _compile(patterns) for scope, patterns in self.grants.items()}

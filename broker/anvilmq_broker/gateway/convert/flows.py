@@ -8,14 +8,15 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain.flows import graph
+from anvilmq_broker.domain.flows import conditions, graph
 from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.flows import FlowTree, NewNode
 from anvilmq_broker.domain.state import ChildFailure, State
 from anvilmq_broker.gateway import validate
 from anvilmq_broker.gateway.convert.common import enum_or_default
 from anvilmq_broker.gateway.convert.digests import Content, canonical_content, content_digest, with_payload
-from anvilmq_broker.gateway.convert.graphs import parse_graph, step_info_message
+from anvilmq_broker.gateway.convert.graphs import parse_graph, parse_template_call, step_info_message
 from anvilmq_broker.gateway.convert.job_specs import ShapeCache, data_too_large, parse_job_spec
 from anvilmq_broker.gateway.convert.jobs import job_message
 from anvilmq_broker.gateway.errors import Rejected, invalid, required, with_prefix
@@ -44,11 +45,12 @@ class FlowParser:
         self._authorize = authorize
         self._shapes: dict[bytes, tuple[NewJob, Content]] = {}
         self._nodes: list[NewNode] = []
+        self._is_call = False
 
     def read_root(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
         """Parse a flow that is being added."""
         if root.HasField("graph"):
-            return self._read_graph(root, path)
+            return self._with_digest(self._read_graph(root, path, ""))
         return self._with_digest(self._read_root(root, path))
 
     def read_template(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
@@ -63,20 +65,31 @@ class FlowParser:
         for index, child in enumerate(request.children):
             if not child.key:
                 raise required(f"children[{index}].key")
+        self._is_call = request.call
         children = self._read_siblings(request.children, "", -1)
         request.ClearField("children")
         return self._with_digest([*canonical_content(request), _MERGED, children])
 
     def _parse_graph(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
-        return parse_graph(root, path, lambda spec: self._read_job(spec)[0], self._bounds)
+        def read_job(spec: types_pb2.JobSpec, *, authorize: bool = True) -> NewJob:
+            return (
+                self._read_job(spec)[0] if authorize else parse_job_spec(spec, self._bounds, self._cache, in_flow=True)
+            )
 
-    def _read_graph(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
-        content = canonical_content(root)
+        return parse_graph(root, path, read_job, self._bounds)
+
+    def _read_graph(self, root: types_pb2.FlowNode, path: str, key: str) -> Content:
+        content, first = canonical_content(root), len(self._nodes)
         nodes = self._parse_graph(root, path)
         if (rejection := graph.check(nodes, None, path)) is not None:
             raise Rejected(rejection)
-        self._nodes = [graph.compile_step(node, {}) for node in nodes]
-        return self._with_digest(content)
+        if (impossible := next(conditions.impossible_states(nodes, path), None)) is not None:
+            raise Rejected(impossible)
+        self._nodes += [
+            replace(nodes[0], key=key),
+            *(replace(graph.compile_step(node, {}), parent=first) for node in nodes[1:]),
+        ]
+        return content
 
     def _with_digest(self, request: Content) -> list[NewNode]:
         """Return the nodes, with the request digest set on each one that has an idempotency key."""
@@ -93,8 +106,8 @@ class FlowParser:
         return self._read(root, path, -1, "")
 
     def _read(self, node: types_pb2.FlowNode, path: Path | str, parent: int, key: str) -> Content:
-        if node.HasField("graph"):
-            raise invalid(f"{_format_path(path)}.graph", "is allowed only on the root of a flow")
+        if node.HasField("graph") or node.HasField("template"):
+            return self._read_called(node, _format_path(path), parent, key)
         if not node.HasField("job"):
             raise required(f"{_format_path(path)}.job")
         try:
@@ -113,6 +126,19 @@ class FlowParser:
         if policy:
             content += (_ON_FAILURE, policy)
         return content
+
+    def _read_called(self, node: types_pb2.FlowNode, path: str, parent: int, key: str) -> Content:
+        """Read a graph or a template that a handler calls."""
+        if parent >= 0 or not self._is_call:
+            if node.HasField("graph"):
+                raise invalid(f"{path}.graph", "is allowed only on the root of a flow, or in a call")
+            raise invalid(f"{path}.template", "is allowed only in a call; use a step of a graph instead")
+        if node.HasField("graph"):
+            return self._read_graph(node, path, key)
+        if node.HasField("job") or node.children:
+            raise invalid(f"{path}.template", "cannot be combined with job or children")
+        self._nodes.append(parse_template_call(node.template, f"{path}.template", key))
+        return canonical_content(node)
 
     def _read_job(self, spec: types_pb2.JobSpec) -> tuple[NewJob, Content]:
         """Return a job and its canonical content. Jobs that differ only in their payload are validated once."""
@@ -174,7 +200,14 @@ def flow_tree_message(tree: FlowTree, now_ms: int) -> pb.FlowTree:
         children=[flow_tree_message(child, now_ms) for child in tree.children],
         truncated=tree.truncated,
         step=None if tree.step is None else step_info_message(tree.step),
+        decision=None if tree.decision is None else decision_message(tree.decision),
+        item_counts=counts_message(tree.item_counts) if tree.item_counts else None,
+        item_json=tree.item,
     )
+
+
+def decision_message(decision: Decision) -> pb.Decision:
+    return pb.Decision(approved=decision.approved, token_name=decision.token_name, decided_at_ms=decision.at_ms)
 
 
 def counts_message(counts: dict[int, int]) -> types_pb2.JobCounts:

@@ -2,77 +2,139 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Sequence
+from typing import Any, Final, Protocol
 
+import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain import nesting, rejections
 from anvilmq_broker.domain.flows import graph
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.flows import NewNode
-from anvilmq_broker.domain.messages.graphs import Condition, RunIf, Step, StepInfo, StepKind
+from anvilmq_broker.domain.messages.graphs import (
+    MAX_CLEANUP_STEPS,
+    Condition,
+    RunIf,
+    Step,
+    StepInfo,
+    StepKind,
+    TemplateCall,
+)
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import proto_enum
 from anvilmq_broker.gateway.convert.job_specs import job_spec_message
-from anvilmq_broker.gateway.errors import Rejected, invalid, payload_too_large, required, with_prefix
+from anvilmq_broker.gateway.errors import Rejected, invalid, parameter_invalid, payload_too_large, required, with_prefix
 from anvilmq_proto.v1 import flow_service_pb2, types_pb2
 
 MAX_PARALLELISM: Final = 1_000_000
 MAX_CONDITION_BYTES: Final = 16 * limits.KIB
 _DEFAULT_NAME: Final = "flow"
+_NO_QUEUE: Final = "flow"
+"""A placeholder for the queue of a graph that has only templates. The engine looks up the real one."""
 
-ReadJob = Callable[[types_pb2.JobSpec], NewJob]
-"""Validates and authorizes a job. It raises Rejected with a field path that is relative to the job."""
+
+class ReadJob(Protocol):
+    """Validates and authorizes a job. It raises Rejected with a field path that is relative to the job."""
+
+    def __call__(self, spec: types_pb2.JobSpec, *, authorize: bool = True) -> NewJob: ...
 
 
 def parse_graph(root: types_pb2.FlowNode, path: str, read_job: ReadJob, bounds: limits.Limits) -> list[NewNode]:
     """Return the root and the steps of a graph. `graph.check` validates how the steps refer to each other."""
-    if root.HasField("job") or root.children:
+    if root.HasField("job") or root.children or root.HasField("template"):
         raise invalid(f"{path}.graph", "cannot be combined with job or children; set either a graph or a tree")
     message, path = root.graph, f"{path}.graph"
-    if len(message.steps) > bounds.max_flow_nodes:
-        raise Rejected(rejections.flow_too_large(len(message.steps), bounds.max_flow_nodes))
-    steps = [_parse_step(step, f"{path}.steps[{index}]", read_job, bounds) for index, step in enumerate(message.steps)]
-    queue = next((node.job.queue for node in steps if node.job.queue), None)
-    if queue is None:
+    if (count := len(message.steps) + len(message.finally_steps)) > bounds.max_flow_nodes:
+        raise Rejected(rejections.flow_too_large(count, bounds.max_flow_nodes))
+    if len(message.finally_steps) > MAX_CLEANUP_STEPS:
+        problem = (
+            f"must have at most {MAX_CLEANUP_STEPS} steps, got {len(message.finally_steps)}; move them to a template"
+        )
+        raise invalid(f"{path}.finally_steps", problem)
+    if message.finally_timeout_ms and not message.finally_steps:
+        raise invalid(f"{path}.finally_timeout_ms", "applies only to clean-up steps; add them, or omit this field")
+    steps = [
+        _parse_step(step, f"{path}.{field}[{index}]", read_job, bounds, cleanup=field != "steps")
+        for field in ("steps", "finally_steps")
+        for index, step in enumerate(getattr(message, field))
+    ]
+    queue = next((node.job.queue for node in steps if node.job.queue), "")
+    if not message.steps or not (queue or any(graph.step_of(node).template for node in steps)):
         raise invalid(f"{path}.steps", "must include at least one step with a job, whose queue the flow belongs to")
     spec = types_pb2.JobSpec(
-        queue=queue,
+        queue=queue or _NO_QUEUE,
         name=message.name or _DEFAULT_NAME,
         labels=message.labels,
         idempotency_key=message.idempotency_key,
         idempotency_mode=message.idempotency_mode,
         policy=message.policy if message.HasField("policy") else None,
     )
+    options = Step(
+        StepKind.ROOT,
+        timeout_ms=validate.duration(message.timeout_ms, f"{path}.timeout_ms"),
+        cleanup_steps=len(message.finally_steps),
+        cleanup_timeout_ms=validate.duration(message.finally_timeout_ms, f"{path}.finally_timeout_ms"),
+    )
     steps = [node if node.job.queue else replace(node, job=replace(node.job, queue=queue)) for node in steps]
-    return [NewNode(_read(spec, path, read_job), step=Step(StepKind.ROOT)), *steps]
+    return [NewNode(replace(_read(spec, path, read_job, authorize=bool(queue)), queue=queue), step=options), *steps]
 
 
-def _read(spec: types_pb2.JobSpec, path: str, read_job: ReadJob) -> NewJob:
+def parse_template_call(message: types_pb2.TemplateRef, path: str, key: str) -> NewNode:
+    """Return a node that runs a template. It has no queue yet."""
+    call = TemplateCall(validate.queue(message.name, f"{path}.name"))
+    data = parse_parameters(message.parameters_json, f"{path}.parameters_json").encode()
+    return NewNode(NewJob("", call.name, data=data), key=key, step=Step(StepKind.TEMPLATE, template=call))
+
+
+def parse_parameters(text: str, field: str) -> str:
+    """Validate the parameters of a run, which must be a JSON object or empty."""
+    if not text:
+        return ""
     try:
-        return read_job(spec)
+        validate.json_text(text, field, limits.MAX_PARAMETERS_BYTES)
+        msgspec.json.decode(text, type=dict[str, Any])
+    except (Rejected, msgspec.DecodeError, RecursionError) as error:
+        if isinstance(error, Rejected) and error.rejection.reason != "INVALID_FIELD":
+            raise
+        problem = nesting.TOO_DEEP if nesting.is_too_deep(text) else "must be a JSON object, such as {}"
+        raise parameter_invalid(field, problem) from None
+    return text
+
+
+def _read(spec: types_pb2.JobSpec, path: str, read_job: ReadJob, *, authorize: bool = True) -> NewJob:
+    try:
+        return read_job(spec, authorize=authorize)
     except Rejected as error:
         raise Rejected(with_prefix(error.rejection, f"{path}.")) from None
 
 
-def _parse_step(message: types_pb2.Step, path: str, read_job: ReadJob, bounds: limits.Limits) -> NewNode:
+def _parse_step(
+    message: types_pb2.Step, path: str, read_job: ReadJob, bounds: limits.Limits, *, cleanup: bool
+) -> NewNode:
     is_signal, for_each = message.HasField("signal"), message.for_each_json.encode()
-    subject = f"step {message.name[:64]!r}"
-    if is_signal == message.HasField("job"):
-        raise invalid(f"{path}.job", f"{subject} must have either a job or a signal")
+    subject, has_limit = f"step {message.name[:64]!r}", message.HasField("max_failures")
+    if is_signal + message.HasField("job") + message.HasField("template") != 1:
+        raise invalid(f"{path}.job", f"{subject} must have exactly one of a job, a template and a signal")
     if is_signal and for_each:
         raise invalid(f"{path}.for_each_json", f"{subject} waits for a signal, so it has no job to run for each item")
-    if message.parallelism and not for_each:
-        raise invalid(f"{path}.parallelism", f"{subject} does not loop over items; omit this field")
+    if (message.parallelism or has_limit) and not for_each:
+        field = "max_failures" if has_limit else "parallelism"
+        raise invalid(f"{path}.{field}", f"{subject} does not loop over items; omit this field")
     if len(for_each) > bounds.max_payload_bytes:
         raise payload_too_large(f"{path}.for_each_json", len(for_each), bounds.max_payload_bytes)
     if len(message.depends_on) > graph.MAX_EDGES:
         raise invalid(f"{path}.depends_on", f"{subject} must have at most {graph.MAX_EDGES} dependencies")
     if message.run_if and int(message.run_if) not in set(RunIf):
         raise invalid(f"{path}.run_if", f"{subject} has a value that this broker does not know")
+    if message.HasField("template"):
+        node = parse_template_call(message.template, f"{path}.template", message.name)
+    elif is_signal:
+        node = NewNode(NewJob("", message.name), step=Step(StepKind.SIGNAL))
+    else:
+        node = NewNode(_read(message.job, f"{path}.job", read_job), step=Step(StepKind.JOB))
     step = Step(
-        StepKind.SIGNAL if is_signal else StepKind.FOR_EACH if for_each else StepKind.JOB,
+        StepKind.FOR_EACH if for_each else graph.step_of(node).kind,
         tuple(message.depends_on),
         RunIf(message.run_if or RunIf.SUCCEEDED),
         message.optional,
@@ -80,9 +142,13 @@ def _parse_step(message: types_pb2.Step, path: str, read_job: ReadJob, bounds: l
         for_each,
         validate.number(message.parallelism, f"{path}.parallelism", 0, MAX_PARALLELISM),
         validate.duration(message.signal.timeout_ms, f"{path}.signal.timeout_ms"),
+        template=graph.step_of(node).template,
+        max_failures=validate.number(message.max_failures, f"{path}.max_failures", 0, MAX_PARALLELISM)
+        if has_limit
+        else None,
+        cleanup=cleanup,
     )
-    job = NewJob("", message.name) if is_signal else _read(message.job, f"{path}.job", read_job)
-    return NewNode(job, 0, message.name, step=step)
+    return NewNode(node.job, 0, message.name, step=step)
 
 
 def _parse_condition(message: types_pb2.StepCondition, path: str, subject: str) -> Condition:
@@ -98,14 +164,18 @@ def _parse_condition(message: types_pb2.StepCondition, path: str, subject: str) 
 
 def graph_message(nodes: Sequence[NewNode]) -> types_pb2.Graph:
     """Rebuild a graph from its root and steps."""
-    root = job_spec_message(nodes[0].job)
+    root, options = job_spec_message(nodes[0].job), graph.step_of(nodes[0])
+    first_cleanup = len(nodes) - options.cleanup_steps
     return types_pb2.Graph(
         name=root.name,
         labels=root.labels,
         idempotency_key=root.idempotency_key,
         idempotency_mode=root.idempotency_mode,
         policy=root.policy if root.HasField("policy") else None,
-        steps=[_step_message(node) for node in nodes[1:]],
+        steps=[_step_message(node) for node in nodes[1:first_cleanup]],
+        finally_steps=[_step_message(node) for node in nodes[first_cleanup:]],
+        timeout_ms=options.timeout_ms,
+        finally_timeout_ms=options.cleanup_timeout_ms,
     )
 
 
@@ -118,8 +188,13 @@ def _step_message(node: NewNode) -> types_pb2.Step:
         optional=step.optional,
         for_each_json=step.for_each.decode(),
         parallelism=step.parallelism,
+        max_failures=step.max_failures,
     )
-    if step.kind is StepKind.SIGNAL:
+    if step.template is not None:
+        message.template.CopyFrom(
+            types_pb2.TemplateRef(name=step.template.name, parameters_json=node.job.data.decode())
+        )
+    elif step.kind is StepKind.SIGNAL:
         message.signal.CopyFrom(types_pb2.StepSignal(timeout_ms=step.timeout_ms))
     else:
         message.job.CopyFrom(job_spec_message(node.job))
@@ -137,5 +212,10 @@ def step_info_message(info: StepInfo) -> flow_service_pb2.StepInfo:
         optional=info.optional,
         conditional=info.conditional,
         parallelism=info.parallelism,
-        signal_timeout_ms=info.timeout_ms,
+        signal_timeout_ms=info.timeout_ms if info.kind is StepKind.SIGNAL else 0,
+        cleanup=info.cleanup,
+        template=info.template,
+        max_failures=info.max_failures,
+        timeout_ms=0 if info.kind is StepKind.SIGNAL else info.timeout_ms,
+        finally_timeout_ms=info.cleanup_limit_ms,
     )

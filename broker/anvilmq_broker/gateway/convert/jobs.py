@@ -127,6 +127,7 @@ def job_message(record: JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
         _set_flow_fields(message, record.node)
         message.pending_children = record.pending_children
         message.jobless = record.jobless
+        message.waiting_approvals = record.waiting_approvals
     if full:
         _set_full_view_fields(message, record)
     if record.wait is not None:

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import nesting
 from anvilmq_broker.domain.flows import parameters
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.templates import TemplateRecord, TemplateSpec
@@ -21,7 +19,6 @@ from anvilmq_broker.gateway.convert.owners import owner_message
 from anvilmq_broker.gateway.errors import (
     Rejected,
     invalid,
-    parameter_invalid,
     required,
     too_many_entries,
 )
@@ -74,28 +71,17 @@ def _parse_parameter(parameter: pb.FlowParameter, field: str) -> parameters.Para
 
 
 def _reject_per_run_fields(node: types_pb2.FlowNode, path: str) -> None:
-    steps = ((step.job, f"{path}.graph.steps[{index}]") for index, step in enumerate(node.graph.steps))
+    steps = (
+        (step.job, f"{path}.graph.{field}[{index}]")
+        for field in ("steps", "finally_steps")
+        for index, step in enumerate(getattr(node.graph, field))
+    )
     for job, owner in ((node.job, path), *steps):
         for field, problem in _PER_RUN.items():
             if getattr(job, field):
                 raise invalid(f"{owner}.job.{field}", problem)
     for index, child in enumerate(node.children):
         _reject_per_run_fields(child, f"{path}.children[{index}]")
-
-
-def parse_parameters(text: str, field: str) -> str:
-    """Validate the parameters of a run, which must be a JSON object or empty."""
-    if not text:
-        return ""
-    try:
-        validate.json_text(text, field, limits.MAX_PARAMETERS_BYTES)
-        msgspec.json.decode(text, type=dict[str, Any])
-    except (Rejected, msgspec.DecodeError, RecursionError) as error:
-        if isinstance(error, Rejected) and error.rejection.reason != "INVALID_FIELD":
-            raise
-        problem = nesting.TOO_DEEP if nesting.is_too_deep(text) else "must be a JSON object, such as {}"
-        raise parameter_invalid(field, problem) from None
-    return text
 
 
 def template_message(record: TemplateRecord) -> pb.FlowTemplate:

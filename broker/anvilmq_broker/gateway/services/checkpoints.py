@@ -79,7 +79,7 @@ async def signal_job(
         # Handlers see a timeout as null, so a signal without a value must not look the same.
         value = b"true"
     ref = await _find_target(context, call, request)
-    command = SendSignal(ref, name, value, content_type, message_id, call.allowed)
+    command = SendSignal(ref, name, value, content_type, message_id, call.allowed, call.caller.token_name)
     result = await context.submit(command, SentSignal, call.source)
     return job_service_pb2.SignalJobResponse(
         job_id=ids.encode(ref.created_ms, ref.number),

@@ -71,7 +71,7 @@ async def add_flow(context: Context, call: Call, request: pb.AddFlowRequest) -> 
     if not request.HasField("root"):
         raise required("root")
     nodes = parser_for(context, call).read_root(request.root, "root")
-    result = await context.submit(AddFlows([nodes]), AddedFlows, call.source)
+    result = await context.submit(AddFlows([nodes], call.allowed), AddedFlows, call.source)
     return pb.AddFlowResponse(**_added(request.root, nodes, result.roots[0]))
 
 
@@ -88,7 +88,7 @@ async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkReq
             raise status.failure(error.rejection, index=index) from None
         await _yield_after(flows[-1])
     try:
-        result = await context.submit(AddFlows(flows), AddedFlows, call.source)
+        result = await context.submit(AddFlows(flows, call.allowed), AddedFlows, call.source)
     except Rejected as error:
         raise _bulk_error(error.rejection) from None
     response = pb.AddFlowBulkResponse()
@@ -201,6 +201,7 @@ def _summary(summary: FlowSummary, now_ms: int) -> pb.FlowSummary:
         finished_at_ms=root.finished_at_ms,
         counts=counts_message(summary.counts),
         is_graph=summary.root.jobless,
+        waiting_approvals=root.waiting_approvals,
     )
 
 
@@ -248,6 +249,7 @@ async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest)
         validate.page_size(request.page_size),
         context.pages.position(request, int),
         None if request.queue else call.allowed,
+        request.awaiting_approval,
     )
     page = await context.query(query, JobPage)
     now_ms = context.clock.wall_ms()

@@ -281,7 +281,7 @@ async def cancel_job(context: Context, call: Call, request: pb.CancelJobRequest)
     """Cancel a job. A finished job is left unchanged."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     ref = await find_ref(context, call, request.job_id)
-    command = CancelJob(ref, reason, request.cascade, call.allowed, request.force)
+    command = CancelJob(ref, reason, request.cascade, call.allowed, request.force, call.caller.token_name)
     result = await context.submit(command, CancelledJob, call.source)
     return pb.CancelJobResponse(
         state=proto_enum(result.state), signalled=result.signalled, ended_before=result.ended_before

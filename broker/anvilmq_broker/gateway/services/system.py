@@ -73,7 +73,7 @@ async def release_definition(
 
 def _caller_message(call: Call) -> pb.Caller:
     grants = [pb.Grant(scope=scope, queues=queues) for scope, queues in call.caller.grants.items()]
-    return pb.Caller(name=call.caller.name if call.caller.digest else "", grants=grants)
+    return pb.Caller(name=call.caller.token_name, grants=grants)
 
 
 def limits_message(bounds: limits.Limits) -> pb.Limits:

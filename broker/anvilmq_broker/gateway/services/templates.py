@@ -18,9 +18,9 @@ from anvilmq_broker.domain.messages.templates import (
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.graphs import parse_parameters
 from anvilmq_broker.gateway.convert.owners import parse_owner
 from anvilmq_broker.gateway.convert.templates import (
-    parse_parameters,
     parse_template,
     template_message,
     template_tree_message,

@@ -32,7 +32,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
-from anvilmq_broker.store.queries import records
+from anvilmq_broker.store.queries import approval_queries, graph_queries, records, step_details
 from anvilmq_broker.store.rows import graph_rows, job_rows
 
 _PAGE: Final = 50
@@ -67,10 +67,11 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
     children: dict[int, list[tuple[int, str]]] = {}
     for child, parent, queue_id in sorted(db.run("flow_edges", job.flow.number)):
         children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))
-    infos = graph_rows.infos(db, job.flow.number) if (root or job).graph_flags else {}
+    infos = graph_rows.infos(db, job.flow.number)
     steps = {number: info for number, (_, info) in infos.items()}
     tree = flow.build_tree(query, (root or job).number, children, partial(records.summaries, cache, db), steps)
-    return FlowFound(tree, _progress(db, [job.flow], now_ms)[job.flow].counts)
+    tree = graph_queries.with_items(db, tree) if steps else tree
+    return FlowFound(step_details.add_to(db, tree, now_ms), _progress(db, [job.flow], now_ms)[job.flow].counts)
 
 
 class _Progress(msgspec.Struct):
@@ -94,7 +95,8 @@ def _progress(db: Database, refs: list[JobRef], now_ms: int) -> dict[JobRef, _Pr
 
 def _summaries(cache: Cache, db: Database, refs: list[JobRef], now_ms: int) -> FlowsFound:
     progress = _progress(db, refs, now_ms)
-    roots = {root.number: root for root in records.summaries(cache, db, [ref.number for ref in progress])}
+    loaded = records.summaries(cache, db, [ref.number for ref in progress])
+    roots = {root.number: root for root in approval_queries.with_counts(db, loaded)}
     return FlowsFound(
         [
             FlowSummary(roots[ref.number], progress[ref].started_at_ms, progress[ref].counts)
@@ -144,7 +146,7 @@ class _Root(msgspec.Struct):
 
 def _list(cache: Cache, db: Database, query: ListFlows, now_ms: int) -> JobPage:
     numbers, cursor = _select_roots(cache, db, query, now_ms)
-    return JobPage(records.summaries(cache, db, numbers), cursor)
+    return JobPage(approval_queries.with_counts(db, records.summaries(cache, db, numbers)), cursor)
 
 
 def _select_roots(cache: Cache, db: Database, query: ListFlows, now_ms: int) -> tuple[list[int], int | None]:
@@ -164,6 +166,9 @@ def _select_roots(cache: Cache, db: Database, query: ListFlows, now_ms: int) -> 
 
 def _roots(db: Database, query: ListFlows) -> Iterator[Row]:
     before = schema.MAX_JOB_NUMBER if query.after is None else query.after
+    if query.awaiting_approval:
+        yield from approval_queries.waiting_roots(db, before)
+        return
     while rows := db.run("newest_flows", before, _ROWS):
         yield from rows
         if len(rows) < _ROWS:

@@ -1,38 +1,67 @@
-"""Explains why a graph is holding one of its nodes."""
+"""Explains why a graph is holding one of its nodes, and names the items of its loops."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from anvilmq_broker.domain.jobs.job import Job
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.flows.step_rules import Outcome
+from anvilmq_broker.domain.jobs.job import CLEANING, Job
 from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import FlowTree
 from anvilmq_broker.domain.messages.graphs import StepKind
 from anvilmq_broker.domain.messages.jobs import Wait
-from anvilmq_broker.domain.state import State, WaitReason
+from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import graph_rows
 
 _MAX_NAMES: Final = 10
+ITEM_BYTES: Final = 200
 
 
 def explain(db: Database, job: Job) -> Wait | None:
     """Return what a held node is waiting for, or None if it is waiting for its items like any other parent."""
-    if job.level > 2:
+    rows = db.run("graph_step_info", job.number)
+    name, info = (rows[0][0], graph_rows.decode_info(rows[0][1])) if rows else ("", None)
+    if info is None or (not name and info.kind is StepKind.TEMPLATE and not job.called and not job.started_at_ms):
         return Wait(WaitReason.PARALLELISM, since_at_ms=job.created_ms)
-    if job.is_jobless and job.started_at_ms:
-        ((name, info),) = db.run("graph_step_info", job.number)
-        if graph_rows.decode_info(info).kind is not StepKind.SIGNAL:
-            return None
+    if info.kind is StepKind.SIGNAL and job.started_at_ms:
         return Wait(WaitReason.APPROVAL, since_at_ms=job.started_at_ms, until_at_ms=job.expires_at_ms, steps=(name,))
-    if job.level == 1:
-        outcomes = graph_rows.outcomes(db.run_each("step_outcomes", [job.number]))[job.number]
+    if info.kind is StepKind.ROOT or (job.is_jobless and job.started_at_ms):
+        if not (outcomes := _outcomes(db, "step_outcomes", job.number)):
+            return None
+        outcomes = [step for step in outcomes if job.graph_flags & CLEANING or not step.cleanup]
     else:
-        outcomes = graph_rows.outcomes(db.run_each("dependency_outcomes", [job.number]))[job.number]
-    unfinished = [step for step in outcomes if step.state is not None and step.state < State.COMPLETED]
+        outcomes = _outcomes(db, "dependency_outcomes", job.number)
+        if info.cleanup:
+            ((_, owner),) = db.run_each("graphs_of_steps", [job.number])
+            outcomes = [
+                step for step in _outcomes(db, "step_outcomes", owner) if step.unfinished and not step.cleanup
+            ] or outcomes
+    unfinished = [step for step in outcomes if step.unfinished]
     return Wait(
         WaitReason.STEPS,
         JobRef(unfinished[0].number, job.created_ms) if unfinished else None,
         since_at_ms=job.created_ms,
+        until_at_ms=job.expires_at_ms if job.is_jobless else 0,
         pending_children=len(unfinished),
         steps=tuple(step.name for step in unfinished[:_MAX_NAMES]),
     )
+
+
+def with_items(db: Database, tree: FlowTree) -> FlowTree:
+    """Return a tree in which each item of a loop has the start of its value."""
+    children = [with_items(db, child) if child.children else child for child in tree.children]
+    if children and tree.step and tree.step.kind is StepKind.FOR_EACH:
+        values = dict(enumerate(graph_rows.items(db, [tree.job.number])[tree.job.number]))
+        keys = (int(child.job.node.key) if child.job.node else -1 for child in children)
+        previews = (bytes(values.get(key, b""))[:ITEM_BYTES] for key in keys)
+        children = [
+            replace(child, item=text.decode(errors="ignore")) for child, text in zip(children, previews, strict=True)
+        ]
+    return replace(tree, children=children)
+
+
+def _outcomes(db: Database, statement: str, number: int) -> list[Outcome]:
+    return graph_rows.outcomes(db.run_each(statement, [number]))[number]

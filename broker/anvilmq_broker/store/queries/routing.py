@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from anvilmq_broker.domain.commands import Query, QueryResult
 from anvilmq_broker.domain.messages import groups as group_messages
+from anvilmq_broker.domain.messages.approvals import ListApprovals
 from anvilmq_broker.domain.messages.deduplication import (
     GetDeduplication,
 )
@@ -20,6 +21,7 @@ from anvilmq_broker.domain.messages.templates import GetTemplate, ListTemplates
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import (
+    approval_queries,
     deduplication_queries,
     demand_queries,
     event_queries,
@@ -78,5 +80,7 @@ def execute(cache: Cache, db: Database, query: Query, now_ms: int) -> QueryResul
             return template_queries.list_templates(db, query)
         case GetFlow() | GetFlows() | GetChildren() | ListFlows():
             return flow_queries.execute(cache, db, query, now_ms)
+        case ListApprovals():
+            return approval_queries.list_approvals(cache, db, query)
         case _:
             raise TypeError(f"{type(query).__name__} must be handled by the engine")

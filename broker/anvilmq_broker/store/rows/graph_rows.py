@@ -21,22 +21,34 @@ ROWS_PER_UNIT: Final = 20
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_definition: Final = msgspec.msgpack.Decoder(NewNode).decode
+_decode_items: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 decode_info: Final = msgspec.msgpack.Decoder(StepInfo).decode
 
 
-def to_rows(nodes: Sequence[NewNode], root: int) -> tuple[list[Row], list[Row]]:
-    """Return the `graph_steps` and `graph_dependencies` rows of a compiled graph whose root has this number."""
-    numbers = {node.key: number for number, node in enumerate(nodes, root)}
+def to_rows(nodes: Sequence[NewNode], first: int, flow: int, owner: int) -> tuple[list[Row], list[Row]]:
+    """Return the `graph_steps` and `graph_dependencies` rows of compiled nodes that are numbered from `first`.
+
+    `owner` is the node whose steps the top-level nodes are, or 0 if they are not steps.
+    """
+    numbers = {(node.parent, node.key): number for number, node in enumerate(nodes, first)}
     steps, dependencies = list[Row](), list[Row]()
-    for number, node in enumerate(nodes, root):
-        step = graph.step_of(node)
+    for number, node in enumerate(nodes, first):
+        if (step := node.step) is None:
+            continue
         # A payload without references is stored with the job, and is never needed again.
         is_final = step.kind is StepKind.JOB and not references.in_payload(node.job)
-        definition = _encode(replace(node, job=replace(node.job, data=b"")) if is_final else node)
+        info, definition = encode(replace(node, job=replace(node.job, data=b"")) if is_final else node)
         weight = 1 + len(definition) // BYTES_PER_UNIT + len(step.depends_on) // ROWS_PER_UNIT
-        steps.append((number, root, node.key, int(step.optional), weight, _encode(graph.info(node)), definition))
-        dependencies += [(number, numbers[name]) for name in step.depends_on]
+        graph_id = first + node.parent if node.parent >= 0 else owner
+        position = (graph_id, node.key) if graph_id else (number, "")
+        steps.append((number, flow, *position, int(step.optional), int(step.cleanup), weight, info, definition))
+        dependencies += [(number, numbers[node.parent, name]) for name in step.depends_on]
     return steps, dependencies
+
+
+def encode(node: NewNode) -> tuple[bytes, bytes]:
+    """Return the stored summary and definition of a compiled node."""
+    return _encode(graph.info(node)), _encode(node)
 
 
 def definitions(db: Database, numbers: Sequence[int]) -> dict[int, NewNode]:
@@ -46,12 +58,17 @@ def definitions(db: Database, numbers: Sequence[int]) -> dict[int, NewNode]:
 
 def infos(db: Database, root: int) -> dict[int, tuple[str, StepInfo]]:
     """Return the name and summary of each node of a graph in listing order, including steps that were removed."""
-    return {number: (name, decode_info(blob)) for number, name, blob in sorted(db.run("graph_infos", root))}
+    return {number: (name, decode_info(blob)) for number, name, blob, _ in sorted(db.run("graph_infos", root))}
+
+
+def items(db: Database, loops: Sequence[int]) -> dict[int, list[msgspec.Raw]]:
+    """Return the items of these loops. A loop has none until it starts, or if an earlier release started it."""
+    return {number: _decode_items(data or b"[]") for number, data in db.run_each("get_payloads", loops)}
 
 
 def outcomes(rows: Iterable[Row]) -> dict[int, list[Outcome]]:
     """Group the rows of an `*_outcomes` statement by the node that they were loaded for, in listing order."""
     grouped: defaultdict[int, list[Outcome]] = defaultdict(list)
-    for owner, number, name, optional, state, reason, result_bytes, *_ in sorted(rows, key=lambda row: row[1]):
-        grouped[owner].append(Outcome(number, name, bool(optional), state, reason, result_bytes))
+    for owner, number, name, optional, state, reason, result_bytes, cleanup, *_ in sorted(rows, key=lambda row: row[1]):
+        grouped[owner].append(Outcome(number, name, bool(optional), state, reason, result_bytes, bool(cleanup)))
     return grouped

@@ -82,7 +82,9 @@ def job_flags(job: Job) -> int:
     if job.durable or job.called:
         bits |= (schema.DURABLE if job.durable else 0) | (schema.CALLED if job.called else 0)
         bits |= (schema.COMPENSATES if job.compensates else 0) | (schema.COMPENSATING if job.compensating else 0)
-    return bits if job.flow is None else bits | schema.NODE | job.graph_flags << schema.GRAPH_SHIFT
+    if job.flow is None:
+        return bits
+    return bits | schema.NODE | job.graph_flags << schema.GRAPH_SHIFT | (schema.TIMED_OUT if job.timed_out else 0)
 
 
 def pack_backoff(own: backoff.Backoff) -> bytes | None:
@@ -137,7 +139,8 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         called=bool(flags & schema.CALLED),
         compensates=bool(flags & schema.COMPENSATES),
         compensating=bool(flags & schema.COMPENSATING),
-        graph_flags=flags >> schema.GRAPH_SHIFT & 0xF,
+        timed_out=bool(flags & schema.TIMED_OUT),
+        graph_flags=flags >> schema.GRAPH_SHIFT,
         **fields,
     )
 

@@ -21,6 +21,12 @@ def find(db: Database, name: str) -> Template | None:
     return to_template(rows[0]) if rows else None
 
 
+def find_spec(db: Database, name: str) -> TemplateSpec | None:
+    """Return the specification of the template with this name, if it exists."""
+    template = find(db, name)
+    return template.spec if template else None
+
+
 def to_template(row: Row) -> Template:
     """Convert a row of `get_template`."""
     name, hashed, owner, spec, created_ms, updated_ms = row

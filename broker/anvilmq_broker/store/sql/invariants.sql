@@ -63,7 +63,7 @@ WHERE pending <> (SELECT count(*) FROM edges WHERE edges.parent_id = jobs.id AND
 -- Count held jobs that nothing can release, because their step or their unfinished parent is missing.
 SELECT count(*) FROM jobs WHERE state = WAITING_CHILDREN AND traits & FLAG_HELD <> 0 AND (
     (level <= 2 AND NOT EXISTS (SELECT 1 FROM graph_steps WHERE graph_steps.job_id = jobs.id))
-    OR (level > 1 AND NOT EXISTS (SELECT 1 FROM edges WHERE edges.child_id = jobs.id AND edges.held = 1))
+    OR (level > 1 AND traits & FLAG_CALLED = 0 AND NOT EXISTS (SELECT 1 FROM edges WHERE edges.child_id = jobs.id AND edges.held = 1))
 );
 
 -- name: derived_pinned_without_parent

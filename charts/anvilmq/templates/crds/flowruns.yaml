@@ -91,8 +91,8 @@ spec:
               deletionPolicy:
                 type: string
                 description: >-
-                  Controls what happens to a running flow when this FlowRun is deleted. Cancel cancels its jobs. Retain
-                  lets them continue.
+                  Controls what happens to a running flow when this FlowRun is deleted. Cancel cancels its jobs, and
+                  its clean-up steps then run. Retain lets the flow continue.
                 default: Cancel
                 enum: [Cancel, Retain]
           status:

@@ -58,6 +58,8 @@ spec:
             x-kubernetes-validations:
             - rule: has(self.nodes) != has(self.steps)
               message: a template is either a tree or a graph; set exactly one of nodes and steps
+            - rule: has(self.steps) || !(has(self.finally) || has(self.timeoutSeconds))
+              message: finally and timeoutSeconds apply only to a graph; use steps instead of nodes
             properties:
               params:
                 type: array
@@ -311,15 +313,15 @@ spec:
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [name]
                 x-kubernetes-validations:
-                - rule: self.exists(s, has(s.job))
+                - rule: self.exists(s, !has(s.signal))
                   message: the flow belongs to the queue of its first job; add at least one step with a job
-                items:
+                items: &step
                   type: object
-                  description: A step runs a job, runs a job for each item of an array, or waits for a signal.
+                  description: A step runs a job or a template, once or for each item of an array, or waits for a signal.
                   required: [name]
                   x-kubernetes-validations:
-                  - rule: has(self.job) != has(self.signal)
-                    message: a step runs a job or waits for a signal; set exactly one of job and signal
+                  - rule: '[has(self.job), has(self.template), has(self.signal)].exists_one(x, x)'
+                    message: a step does one thing; set exactly one of job, template and signal
                   properties:
                     name:
                       type: string
@@ -387,6 +389,33 @@ spec:
                       description: Maximum number of items to run at a time. If unset, there is no limit.
                       minimum: 1
                       maximum: 1000000
+                    maxFailures:
+                      type: integer
+                      format: int32
+                      description: >-
+                        Number of items that can fail without failing the step, whose result then omits them. One more
+                        failure skips the items that have not started. If unset, every item runs and any failure fails
+                        the step.
+                      minimum: 0
+                      maximum: 1000000
+                    template:
+                      type: object
+                      description: Runs another template as this step, or for each item. Its result is the step's result.
+                      required: [name]
+                      properties:
+                        name:
+                          type: string
+                          description: Name of a template in the same broker. It must not run this template in turn.
+                          minLength: 1
+                          maxLength: 128
+                        params:
+                          type: object
+                          description: Parameter values. They can contain the same references as the data of a job.
+                          maxProperties: 32
+                          additionalProperties:
+                            description: Parameter value. It must have the type that the template declares.
+                            nullable: true
+                            x-kubernetes-preserve-unknown-fields: true
                     signal:
                       type: object
                       description: >-
@@ -689,6 +718,30 @@ spec:
                               description: Also deletes a Job this long after it finished.
                               minimum: 0
                               maximum: 315360000
+              finally:
+                type: array
+                description: >-
+                  Clean-up steps. They run after all other steps, also if the flow fails, times out or is cancelled. They
+                  can use $(flow.state), $(flow.error) and $(flow.errors).
+                minItems: 1
+                maxItems: 32
+                x-kubernetes-list-type: map
+                x-kubernetes-list-map-keys: [name]
+                items: *step
+              timeoutSeconds:
+                type: integer
+                format: int64
+                description: >-
+                  Time limit for the steps of a run. When it passes, they are cancelled, the clean-up steps run, and the
+                  run fails. If unset, there is no limit.
+                minimum: 1
+                maximum: 315360000
+              finallyTimeoutSeconds:
+                type: integer
+                format: int64
+                description: Time limit for the clean-up steps. Defaults to 3600.
+                minimum: 1
+                maximum: 315360000
           status:
             type: object
             description: Most recently observed state. Populated by the operator.
@@ -725,6 +778,15 @@ spec:
                   type: string
                   description: A queue name.
                   maxLength: 128
+              warnings:
+                type: array
+                description: Errors that an earlier release accepted, such as a condition that can never match.
+                maxItems: 256
+                x-kubernetes-list-type: atomic
+                items:
+                  type: string
+                  description: A warning, with the field that it is about.
+                  maxLength: 32768
               conditions:
                 type: array
                 description: The Ready, Reconciling, Stalled and Suspended conditions of the resource.

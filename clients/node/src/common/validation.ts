@@ -23,7 +23,7 @@ export function oneOf(...choices: unknown[]): Check {
 
 const isText = (value: unknown) => typeof value === "string" && value.isWellFormed();
 const isObject = (value: unknown) => typeof value === "object" && value !== null && !Array.isArray(value);
-const anyObject = check("an object", isObject);
+export const anyObject = check("an object", isObject);
 
 export const anything: Check = () => {};
 export const array = check("an array", Array.isArray);

@@ -1,10 +1,8 @@
-import { randomUUID } from "node:crypto";
 import { toBrokerName } from "../common/names";
 import type { Init } from "../common/payloads";
 import { toJson } from "../common/payloads";
-import { anything, array, boolean, check, integer, oneOf, shape, text, textMap } from "../common/validation";
+import { anyObject, anything, array, boolean, check, integer, oneOf, shape, text, textMap } from "../common/validation";
 import * as api from "../generated/api";
-import { GENERATED_KEY_TTL_MS } from "../producer/flow-nodes";
 import { checkJobOptions, type JobsOptions, type Spec, toFailurePolicy, toSpec } from "../producer/job-options";
 import { Condition, encodeWithReferences, item, Reference } from "./references";
 
@@ -16,6 +14,21 @@ export class Step {
   /** A step that uses this result depends on this step, and is skipped unless it completes. */
   get result(): Reference {
     return new Reference(`steps.${this.name}.result`);
+  }
+
+  /** "completed", "failed", "cancelled", "skipped" or "removed". */
+  get state(): Reference {
+    return new Reference(`steps.${this.name}.state`);
+  }
+
+  /** Why the step did not complete, or null if it did. */
+  get error(): Reference {
+    return new Reference(`steps.${this.name}.error`);
+  }
+
+  /** For a loop, an array with an object `{ item, state, result, error }` for each item. */
+  get items(): Reference {
+    return new Reference(`steps.${this.name}.items`);
   }
 
   /** @internal */
@@ -33,9 +46,27 @@ export interface StepConditions {
   when?: Condition;
   /** Keeps a failure of this step from failing the flow and from skipping its dependents. */
   optional?: boolean;
+  /** Makes this a clean-up step, which runs after the others even if they failed, timed out or were cancelled. */
+  finally?: boolean;
 }
 
-export interface StepJob extends StepConditions {
+export interface LoopOptions extends StepConditions {
+  /** Runs the job or template once per item. The step's result is the array of their results. */
+  forEach?: Reference | unknown[];
+  /** Maximum number of items to run at a time. By default, there is no limit. */
+  parallelism?: number;
+  /** Number of items that can fail without failing the loop. One more failure skips the items that have not started. */
+  maxFailures?: number;
+}
+
+export interface StepTemplate extends LoopOptions {
+  /** The name of a stored template. */
+  template: string;
+  /** Can contain references at any depth. */
+  params?: Record<string, unknown>;
+}
+
+export interface StepJob extends LoopOptions {
   queueName: string;
   /** The job name. Defaults to the step's name. */
   name?: string;
@@ -44,10 +75,6 @@ export interface StepJob extends StepConditions {
   /** Can contain references at any depth. With `forEach`, it defaults to the item. */
   data?: unknown;
   opts?: JobsOptions;
-  /** Runs the job once per item. The step's result is the array of their results. */
-  forEach?: Reference | unknown[];
-  /** Maximum number of items to run at a time. By default, there is no limit. */
-  parallelism?: number;
 }
 
 export interface SignalOptions extends StepConditions {
@@ -59,9 +86,16 @@ export interface GraphOptions {
   /** Adding the same graph again with this key returns the existing flow. */
   idempotencyKey?: string;
   labels?: Record<string, string>;
+  /** After this many milliseconds, the unfinished steps are cancelled, clean-up runs, and the flow fails. */
+  timeout?: number;
+  /** Time limit for the clean-up steps in milliseconds. Defaults to 1 hour. */
+  finallyTimeout?: number;
 }
 
 type StepMessage = Omit<Init<api.Step>, "job"> & { job?: Spec };
+/** @internal */
+export type GraphMessage = Omit<Init<api.Graph>, "steps" | "finallySteps"> &
+  Record<"steps" | "finallySteps", StepMessage[]>;
 
 const RUN_IF = { succeeded: undefined, failed: api.RunIf.FAILED, finished: api.RunIf.FINISHED };
 const CONDITIONS = {
@@ -72,15 +106,20 @@ const CONDITIONS = {
   runIf: oneOf(...Object.keys(RUN_IF)),
   when: check("a condition, such as step.result.isIn(true)", (value) => value instanceof Condition),
   optional: boolean,
+  finally: boolean,
 };
-const checkSignal = shape<SignalOptions>({ ...CONDITIONS, timeout: integer(1, Number.MAX_SAFE_INTEGER) });
-const checkOptions = shape<GraphOptions>({ idempotencyKey: text, labels: textMap });
+const LOOP = {
+  ...CONDITIONS,
+  forEach: (value: unknown, path: string) => value instanceof Reference || array(value, path),
+  parallelism: integer(1),
+  maxFailures: integer(0),
+};
+const timeout = integer(1, Number.MAX_SAFE_INTEGER);
+const checkSignal = shape<SignalOptions>({ ...CONDITIONS, timeout });
+const checkOptions = shape<GraphOptions>({ idempotencyKey: text, labels: textMap, timeout, finallyTimeout: timeout });
+const checkTemplate = shape<StepTemplate>({ ...LOOP, template: text, params: anyObject }, { required: ["template"] });
 const checkJob = shape<StepJob>(
-  {
-    ...CONDITIONS,
-    ...{ queueName: text, name: text, prefix: text, data: anything, opts: checkJobOptions, parallelism: integer(1) },
-    forEach: (value, path) => value instanceof Reference || array(value, path),
-  },
+  { ...LOOP, queueName: text, name: text, prefix: text, data: anything, opts: checkJobOptions },
   { required: ["queueName"] },
 );
 
@@ -91,7 +130,7 @@ const checkJob = shape<StepJob>(
  */
 export class Graph {
   readonly #options: GraphOptions;
-  readonly #steps = new Map<string, { message: StepMessage; prefix?: string | undefined }>();
+  readonly #steps = new Map<string, { message: StepMessage; prefix?: string | undefined; isCleanup: boolean }>();
 
   /** The flow is listed under `name`. */
   constructor(
@@ -115,11 +154,7 @@ export class Graph {
     if (opts.parent || toFailurePolicy(opts, `${name}.opts`))
       throw new TypeError(`${name}.opts: a step has no parent. Use dependsOn and optional instead.`);
     const data = encodeWithReferences(job.data === undefined && forEach ? item : job.data, `${name}.data`);
-    const message = {
-      job: { ...toSpec(job.queueName, job.name ?? name, null, opts), data },
-      forEachJson: forEach && encodeWithReferences(forEach, `${name}.forEach`).toString(),
-      parallelism: job.parallelism,
-    };
+    const message = { job: { ...toSpec(job.queueName, job.name ?? name, null, opts), data } };
     return this.#add(name, job, message, job.prefix);
   }
 
@@ -129,31 +164,53 @@ export class Graph {
     return this.#add(name, options, { signal: { timeoutMs: options.timeout } });
   }
 
-  /** @internal The graph always has an idempotency key, which makes resending safe. */
-  toMessage(defaultPrefix: string | undefined): Omit<Init<api.Graph>, "steps"> & { steps: StepMessage[] } {
-    const steps = [...this.#steps.values()].map(({ message, prefix = defaultPrefix }) =>
-      message.job ? { ...message, job: { ...message.job, queue: toBrokerName(message.job.queue, prefix) } } : message,
-    );
-    const generated = { idempotencyKey: `anvilmq:${randomUUID()}`, policy: { receiptTtlMs: GENERATED_KEY_TTL_MS } };
-    return { name: this.name, steps, ...this.#options, ...(this.#options.idempotencyKey ? {} : generated) };
+  /** Adds a step that runs a stored template. Its result is the template's result. */
+  template(name: string, step: StepTemplate): Step {
+    checkTemplate(step, name);
+    const parametersJson = encodeWithReferences(step.params ?? {}, `${name}.params`).toString();
+    return this.#add(name, step, { template: { name: step.template, parametersJson } });
   }
 
-  #add(name: string, conditions: StepConditions, fields: StepMessage, prefix?: string): Step {
+  /** @internal */
+  toMessage(defaultPrefix?: string): GraphMessage {
+    const select = (cleanup: boolean) =>
+      [...this.#steps.values()]
+        .filter(({ isCleanup }) => isCleanup === cleanup)
+        .map(({ message, prefix = defaultPrefix }) =>
+          message.job
+            ? { ...message, job: { ...message.job, queue: toBrokerName(message.job.queue, prefix) } }
+            : message,
+        );
+    const { timeout: timeoutMs, finallyTimeout: finallyTimeoutMs, ...others } = this.#options;
+    return {
+      name: this.name,
+      steps: select(false),
+      finallySteps: select(true),
+      timeoutMs,
+      finallyTimeoutMs,
+      ...others,
+    };
+  }
+
+  #add(name: string, conditions: LoopOptions, fields: StepMessage, prefix?: string): Step {
     text(name, "name");
     if (this.#steps.has(name)) throw new TypeError(`name: the graph already has a step named ${name}`);
-    const { dependsOn = [], runIf = "succeeded", when, optional } = conditions;
+    const { dependsOn = [], runIf = "succeeded", when, optional, forEach, parallelism, maxFailures } = conditions;
     const message = {
       ...fields,
       name,
       dependsOn: dependsOn.map((step) => (step instanceof Step ? step.name : step)),
       runIf: RUN_IF[runIf],
       optional,
+      forEachJson: forEach && encodeWithReferences(forEach, `${name}.forEach`).toString(),
+      parallelism,
+      maxFailures,
       when: when && {
         valueJson: encodeWithReferences(when.value, `${name}.when`).toString(),
         [when.negated ? "notInJson" : "inJson"]: when.options.map((option) => toJson(option, `${name}.when`)),
       },
     };
-    this.#steps.set(name, { message, prefix });
+    this.#steps.set(name, { message, prefix, isCleanup: conditions.finally ?? false });
     return new Step(name);
   }
 }

@@ -1,4 +1,5 @@
 import { encodePayload } from "../common/payloads";
+import { check } from "../common/validation";
 
 type Scalar = string | number | boolean | null;
 
@@ -18,6 +19,13 @@ let encodingStep = false;
 export class Reference {
   /** @internal */
   constructor(readonly path: string) {}
+
+  /** Makes a step's result or the item optional. It is null if the step did not complete or a field is missing. */
+  orNull(): Reference {
+    const root = /^(?:steps\.[^.]+\.result|item)(?=\??(?:\.|$))/.exec(this.path)?.[0];
+    if (!root) throw new TypeError(`${this.path} always has a value. Only a result or the item can be optional.`);
+    return new Reference(`${root}?${this.path.slice(root.length).replace(/^\?/, "")}`);
+  }
 
   /** Refers to a field or an array element, as in `listing.result.at("files", 0)`. */
   at(...fields: (string | number)[]): Reference {
@@ -52,6 +60,32 @@ export class Reference {
 
 /** In the data of a step with `forEach`, the current item. */
 export const item = new Reference("item");
+
+/** In a clean-up step, the outcome of the other steps. */
+export const flowOutcome = {
+  /** "completed", "failed" or "cancelled". */
+  state: new Reference("flow.state"),
+  /** A sentence that explains the failure, or null. */
+  error: new Reference("flow.error"),
+  /** An array with an object `{ step, error }` for each step that failed. */
+  errors: new Reference("flow.errors"),
+};
+
+/** In a template, the flow's ID, the time of the run in ISO 8601 format, and its date in the schedule's time zone. */
+export const templateRun = {
+  id: new Reference("run.id"),
+  time: new Reference("run.time"),
+  date: new Reference("run.date"),
+};
+
+/** Refers to a parameter of a template. See `FlowProducer.storeTemplate`. */
+export function param(name: string): Reference {
+  check(
+    "a name of letters, digits and underscores",
+    (value) => typeof value === "string" && /^[A-Za-z_]\w*$/.test(value),
+  )(name, "name");
+  return new Reference(`params.${name}`);
+}
 
 /** Encodes a value in the syntax of steps, in which only references are placeholders. */
 export function encodeWithReferences(value: unknown, path: string): Buffer {

@@ -1,10 +1,12 @@
 import { status } from "@grpc/grpc-js";
 import { AnvilError } from "../common/errors";
-import { decodePayload, encodePayload, type Untyped } from "../common/payloads";
+import { decodePayload, encodePayload, toJson, type Untyped } from "../common/payloads";
+import { boolean, shape, text } from "../common/validation";
 import type { Job } from "../jobs/job";
 import { readChildren } from "../queries/lookup";
 import type { WaitOptions } from "../queries/wait";
 import type { Connection } from "../transport/connection";
+import { type Decision, decide } from "./approvals";
 import { mapShape, type Shape } from "./pipelines";
 
 /** A graph that has been added. */
@@ -45,9 +47,21 @@ export class GraphRun<Result = Untyped> {
     }) as Result;
   }
 
-  /** Completes a signal step, with `value` as its result. The signal is kept if the step has not started yet. */
+  /**
+   * Completes a signal step, with `value` as its result. The signal is kept if the step has not started yet.
+   * Name a nested step by its path, such as "regions.2.approve".
+   */
   async approve(step: string, value: unknown = true): Promise<void> {
-    await this.#connection.call("SignalJob", { jobId: this.id, name: step, value: encodePayload(value, "value") });
+    text(step, "step");
+    if (step.includes(".") && (await this.#connection.supports("approvals")))
+      await decide(this.#connection, { jobId: this.id, step, approveJson: toJson(value, "value") });
+    else await this.#connection.call("SignalJob", { jobId: this.id, name: step, value: encodePayload(value, "value") });
+  }
+
+  /** Cancels a signal step. Unless it is optional, the steps that need it are skipped and the flow fails. */
+  async reject(step: string, reason = ""): Promise<Decision> {
+    text(step, "step");
+    return decide(this.#connection, { jobId: this.id, step, rejectReason: reason });
   }
 
   /** Resets the failed steps and every step after them. Other steps keep their results. */
@@ -55,8 +69,9 @@ export class GraphRun<Result = Untyped> {
     await this.#connection.callOnce("RetryFlow", { flowId: this.id });
   }
 
-  /** Cancels every unfinished step. */
-  async cancel(reason = ""): Promise<void> {
-    await this.#connection.call("CancelFlow", { flowId: this.id, reason });
+  /** Cancels every unfinished step, and then runs the clean-up steps. `force` skips or stops those too. */
+  async cancel(reason = "", options: { force?: boolean } = {}): Promise<void> {
+    shape({ force: boolean })(options, "options");
+    await this.#connection.call("CancelFlow", { flowId: this.id, reason, force: options.force });
   }
 }

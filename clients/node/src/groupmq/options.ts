@@ -72,6 +72,8 @@ export interface WorkerOptions<T> {
   handler: (job: ReservedJob<T>) => Promise<unknown>;
   name?: string;
   concurrency?: number;
+  /** Upper limit on the extra jobs to buffer, each of which holds up its group. Defaults to 0. GroupMQ lacks this option. */
+  prefetch?: number;
   /** Defaults to the queue's `maxAttempts`. */
   maxAttempts?: number;
   /** Defaults to exponential backoff from 0.5 to 30 seconds, plus up to 25%. */
@@ -138,6 +140,7 @@ export const checkWorkerOptions = shape<WorkerOptions<unknown>>(
     handler: callable,
     name: text,
     concurrency: integer(0, 10_000),
+    prefetch: integer(0, 10_000),
     maxAttempts: attempts,
     backoff: callable,
     maxStalledCount: integer(0, 100),

@@ -60,7 +60,7 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
       name: options.name,
       concurrency,
       // A prefetched job would block its group while another worker is idle.
-      prefetch: 0,
+      prefetch: options.prefetch ?? 0,
       autorun: false,
       maxStalledCount: options.maxStalledCount ?? (concurrency > 50 ? 2 : 1),
       settings: { backoffStrategy: (attempt) => (attempt >= maxAttempts ? -1 : Math.max(0, backoff(attempt))) },

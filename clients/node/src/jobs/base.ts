@@ -6,11 +6,11 @@ import type { Init } from "../common/payloads";
 import { decodeLeniently, decodePayload, encodePayload, toJson, type Untyped } from "../common/payloads";
 import { boolean, check, delayMs, oneOf, shape } from "../common/validation";
 import * as api from "../generated/api";
-import type { FlowJob } from "../producer/flow-nodes";
 import { JOB_FIELDS, type JobsOptions, toDelay } from "../producer/job-options";
 import { isFinished, readChildren, readJob } from "../queries/lookup";
 import type { Connection } from "../transport/connection";
 import { type Attempt, claimedAttempts } from "./attempt";
+import type { Callee } from "./durable-calls";
 import { Calls } from "./durable-calls";
 import { checkCheckpointName, permanently, Run } from "./durable-run";
 import { type StepOptions, Steps } from "./durable-steps";
@@ -234,11 +234,12 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   }
 
   /**
-   * Adds a child job once, suspends this job until the child has finished, and returns the child's result.
+   * Adds a child job, a `Graph` or a `{ template, params }` once, suspends this job until it has finished, and returns
+   * its result.
    *
    * @throws AnvilError with the reason JOB_FAILED or JOB_CANCELLED.
    */
-  async call<Value = Untyped>(name: string, job: FlowJob): Promise<Value> {
+  async call<Value = Untyped>(name: string, job: Callee): Promise<Value> {
     return (await this.#durable("call").calls.result(name, job)) as Value;
   }
 

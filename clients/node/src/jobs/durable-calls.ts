@@ -1,9 +1,9 @@
 import { status } from "@grpc/grpc-js";
 import { AnvilError, describeReason, isTransient, UnrecoverableError } from "../common/errors";
-import { decodePayload, truncate } from "../common/payloads";
+import { decodePayload, type Init, toJson, truncate } from "../common/payloads";
 import * as api from "../generated/api";
 import { Batcher } from "../producer/batcher";
-import { type FlowJob, type FlowNode, toNode } from "../producer/flow-nodes";
+import { checkTemplateCall, type FlowJob, type TemplateCall, toNode } from "../producer/flow-nodes";
 import { readChildren } from "../queries/lookup";
 import { MAX_BATCH_ITEMS } from "../transport/batches";
 import { specFeatures } from "../transport/features";
@@ -14,9 +14,19 @@ const { FAILED, PENDING } = api.CheckpointStatus;
 const NODE_OVERHEAD_BYTES = 1024;
 const MAX_MESSAGE_LENGTH = 512;
 
+type CallNode = Init<api.FlowNode>;
+/** A `Graph`, which a higher layer defines. */
+interface CalledGraph {
+  readonly name: string;
+  signal(name: string): unknown;
+  /** @internal */
+  toMessage(): Init<api.Graph>;
+}
+export type Callee = FlowJob | TemplateCall | CalledGraph;
+
 /** The child jobs that one run calls. Concurrent calls share their requests. */
 export class Calls {
-  readonly #batcher: Batcher<FlowNode, void>;
+  readonly #batcher: Batcher<CallNode, void>;
   #children: Promise<Map<string, api.ChildValue>> | undefined;
 
   constructor(private readonly run: Run) {
@@ -32,11 +42,11 @@ export class Calls {
     });
   }
 
-  async result(name: string, flow: FlowJob): Promise<unknown> {
+  async result(name: string, flow: Callee): Promise<unknown> {
     const { run } = this;
     const afterTurn = await run.reserveWait(name);
     const stored = run.find(CALL, name);
-    if (!stored) await this.#add({ ...permanently(() => toNode(flow, "job")), key: name });
+    if (!stored) await this.#add({ ...permanently(() => toCallNode(flow)), key: name });
     else if (stored.status === FAILED) {
       await run.replay.receiveTurn(stored.turn);
       throw this.#failed(stored, stored.turn, stored.error as api.JobError);
@@ -77,10 +87,11 @@ export class Calls {
     return this.run.failures.add(name, turn, callError(name, childJobId, error));
   }
 
-  async #add(node: FlowNode): Promise<void> {
+  async #add(node: CallNode): Promise<void> {
     const { run } = this;
     await run.start();
-    const size = flatten(node).reduce((total, { job }) => total + (job.data?.length ?? 0) + NODE_OVERHEAD_BYTES, 0);
+    const parts = [...specsOf(node).map(({ data }) => data), node.template?.parametersJson];
+    const size = parts.reduce((total, part) => total + (part?.length ?? 0) + NODE_OVERHEAD_BYTES, 0);
     try {
       await run.replay.running(() => this.#batcher.submit(node, size));
     } catch (error) {
@@ -89,9 +100,10 @@ export class Calls {
     }
   }
 
-  async #merge(children: FlowNode[]): Promise<void> {
+  async #merge(children: CallNode[]): Promise<void> {
     const { connection, attempt } = this.run;
-    await connection.require(...specFeatures(children.flatMap(flatten).map(({ job }) => job)));
+    await connection.require(...specFeatures(children.flatMap(specsOf)));
+    if (children.some(({ job }) => !job)) await connection.require("graph_composition");
     const lease = { jobId: attempt.jobId, leaseToken: attempt.leaseToken };
     await connection.call("AddFlowMerge", { lease, children, call: true });
   }
@@ -122,6 +134,15 @@ function callError(name: string, jobId: string, { type, message }: SavedError): 
   return new AnvilError({ code: status.ABORTED, reason: type, message: `call "${name}": ${message}`, metadata });
 }
 
-function flatten(node: FlowNode): FlowNode[] {
-  return [node, ...node.children.flatMap(flatten)];
+function toCallNode(callee: Callee): CallNode {
+  if (typeof (callee as CalledGraph)?.toMessage === "function") return { graph: (callee as CalledGraph).toMessage() };
+  if (!(callee as TemplateCall)?.template) return toNode(callee as FlowJob, "job");
+  checkTemplateCall(callee, "job");
+  const { template, params } = callee as TemplateCall;
+  return { template: { name: template, parametersJson: toJson(params ?? {}, "job.params") } };
+}
+
+function specsOf({ job, graph, children = [] }: CallNode): Init<api.JobSpec>[] {
+  const steps = [...(graph?.steps ?? []), ...(graph?.finallySteps ?? [])];
+  return [{ job }, ...steps].flatMap((step) => step.job ?? []).concat(children.flatMap(specsOf));
 }

@@ -96,6 +96,13 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
     await this.requeue({ ifState: state && STATES[state], resetAttempts, restart });
   }
 
+  /** Sends a dead letter back to the queue in which it failed, and deletes it. Returns the job that will run. */
+  async redrive(): Promise<{ id: string; queueName: string }> {
+    await this.connection.require("redrive");
+    const { jobId, queue } = await this.connection.callOnce("RedriveJob", { jobId: this.brokerId });
+    return { id: jobId, queueName: queue };
+  }
+
   /** Completes a job that came from `worker.getNextJob`. */
   moveToCompleted(result: Result, token?: string): Promise<void> {
     return this.complete(result, token);

@@ -1,6 +1,6 @@
 import { randomUUID } from "node:crypto";
 import { toBrokerName } from "../common/names";
-import { anything, array, shape, text } from "../common/validation";
+import { anyObject, anything, array, shape, text } from "../common/validation";
 import type { ChildFailurePolicy } from "../generated/api";
 import type { Sized } from "../transport/batches";
 import { checkJobOptions, estimateSize, type JobsOptions, type Spec, toFailurePolicy, toSpec } from "./job-options";
@@ -19,6 +19,12 @@ export interface FlowJob {
   children?: FlowJob[];
 }
 
+/** A run of a stored template. */
+export interface TemplateCall {
+  template: string;
+  params?: Record<string, unknown>;
+}
+
 export interface FlowNode extends Sized {
   job: Spec;
   key: string | undefined;
@@ -30,6 +36,7 @@ export interface FlowNode extends Sized {
 
 export const MAX_KEY_BYTES = 128;
 export const GENERATED_KEY_TTL_MS = 600_000;
+export const checkTemplateCall = shape<TemplateCall>({ template: text, params: anyObject }, { required: ["template"] });
 const checkNode = shape<FlowJob>(
   { name: text, queueName: text, data: anything, prefix: text, opts: checkJobOptions, key: text, children: array },
   { required: ["name", "queueName"] },

@@ -5,7 +5,7 @@ import type { Init } from "../common/payloads";
 import * as api from "../generated/api";
 import { findJob, readChildren } from "../queries/lookup";
 import type { Connection } from "../transport/connection";
-import { type Feature, specFeatures } from "../transport/features";
+import { type Feature, graphFeatures, specFeatures } from "../transport/features";
 import { Batcher, type Entry } from "./batcher";
 import type { FlowNode } from "./flow-nodes";
 import type { Spec } from "./job-options";
@@ -42,9 +42,9 @@ export class FlowWriter {
   }
 
   /** Adds a graph, and returns the ID of the new or existing flow. */
-  async addGraph(graph: Init<api.Graph>, specs: Spec[]): Promise<string> {
+  async addGraph(graph: Init<api.Graph>): Promise<string> {
     if (this.#closed) throw closedError();
-    return this.#operations.track(this.#sendGraph(graph, specs));
+    return this.#operations.track(this.#sendGraph(graph));
   }
 
   async close(): Promise<void> {
@@ -52,8 +52,8 @@ export class FlowWriter {
     await Promise.all([this.#batcher.flush(), this.#operations.wait()]);
   }
 
-  async #sendGraph(graph: Init<api.Graph>, specs: Spec[]): Promise<string> {
-    await this.connection.require("graphs", ...specFeatures(specs));
+  async #sendGraph(graph: Init<api.Graph>): Promise<string> {
+    await this.connection.require(...graphFeatures(graph));
     try {
       return (await this.connection.call("AddFlow", { root: { graph } })).flowId;
     } catch (error) {

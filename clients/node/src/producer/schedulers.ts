@@ -42,7 +42,7 @@ export interface JobScheduler<Data = Untyped> extends RepeatOptions {
   id: string;
   /** BullMQ's name for `id`. */
   key: string;
-  /** Name of the job that the scheduler creates. */
+  /** Name of the job that the scheduler creates, or of the template that it runs. */
   name: string;
   startDate?: number;
   endDate?: number;
@@ -88,7 +88,7 @@ export function fromScheduler({ name, spec, nextTickAtMs, lastTickAtMs, runCount
   return {
     id: name,
     key: name,
-    name: spec?.job?.name ?? name,
+    name: spec?.job?.name ?? spec?.flow?.template ?? name,
     pattern: schedule.cron || undefined,
     every: schedule.everyMs || undefined,
     offset: schedule.offsetMs || undefined,

@@ -1,20 +1,23 @@
 import { status } from "@grpc/grpc-js";
 import { AnvilError } from "../common/errors";
 import type { Init } from "../common/payloads";
-import type { JobPolicy, JobSpec } from "../generated/api";
+import type { Graph, JobPolicy, JobSpec } from "../generated/api";
 
 /** The features that older brokers lack, each with what it means to a user of this client. */
 const FEATURES = {
+  approvals: "listing or rejecting approvals",
   child_removal: "removing a child in a flow",
   custom_ids: "jobId",
   dead_letters: "a dead-letter setting",
   durable_handlers: "a durable handler",
   durable_outcomes: "a message, a step's options, a sleep until a date, or compensation",
+  graph_composition: "a clean-up step, a nested graph or template, a deadline or maxFailures",
   graphs: "a graph",
   job_controls: "this call",
   parent_ids: "the parent option",
   priority_filters: "this call",
   ranges: "this call",
+  redrive: "redrive",
   retention_counts: "a count or false in removeOnComplete or removeOnFail",
   strict_rate_limits: "a strict rate limit",
   worker_settings: "a worker's limiter, lockDuration or maxStalledCount",
@@ -33,6 +36,17 @@ export function policyFeatures(policy: Init<JobPolicy> | null | undefined): Feat
   if (!policy) return [];
   const hasCount = (policy.keepCompleted ?? policy.keepFailed) !== undefined;
   return hasCount || policy.retainCompletedMs === -1 || policy.retainFailedMs === -1 ? ["retention_counts"] : [];
+}
+
+/** Returns the features that are needed to add or store a graph. An older broker rejects newer references by itself. */
+export function graphFeatures({ steps = [], finallySteps = [], timeoutMs, finallyTimeoutMs }: Init<Graph>): Feature[] {
+  const isComposed =
+    finallySteps.length ||
+    timeoutMs ||
+    finallyTimeoutMs ||
+    steps.some((step) => step.template || step.maxFailures != null);
+  const specs = [...steps, ...finallySteps].flatMap((step) => step.job ?? []);
+  return [isComposed ? "graph_composition" : "graphs", ...specFeatures(specs)];
 }
 
 /** Returns the features that are needed to add these jobs. */

@@ -96,6 +96,9 @@ class _Parent(logging.Handler):
     def append_log(self, attempt: Attempt, level: str, line: str) -> None:
         self.send(messages.JobLog(attempt.token, level, line))
 
+    def kill_after(self, attempt: Attempt, seconds: float) -> None:
+        self.send(messages.KillAfter(attempt.token, seconds))
+
     def save_step(self, attempt: Attempt, step: wire.StepResult) -> Reply[int]:
         return attempt.definition.app.client.run(_save_step, step)
 

@@ -64,6 +64,11 @@ class JobLog(NamedTuple):
     line: str
 
 
+class KillAfter(NamedTuple):
+    token: str
+    seconds: float
+
+
 class LogRecord(NamedTuple):
     fields: dict[str, object]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -33,8 +34,14 @@ class ProcessPool:
     """Grows on demand, but keeps `min_size` children ready so that imports do not use up a job's timeout."""
 
     def __init__(
-        self, setup: messages.Setup, min_size: int, max_memory: int | None, middleware: Sequence[Middleware]
+        self,
+        setup: messages.Setup,
+        min_size: int,
+        max_memory: int | None,
+        middleware: Sequence[Middleware],
+        max_jobs: int | None = None,
     ) -> None:
+        self._max_jobs = max_jobs
         self._middleware = middleware
         self._setup = setup
         self._min_size = min_size
@@ -57,8 +64,13 @@ class ProcessPool:
             child = self._acquire()
             ending, used_bytes = self._supervise(child, attempt)
         except Exception as error:  # noqa: BLE001 - the attempt needs an outcome whatever went wrong
-            ending = settlements.interrupted(attempt) if attempt.cause else settlements.fail(attempt, error)
-            self._notify_killed(attempt, error)
+            replacement = self._notify_killed(attempt, error)
+            if attempt.cause:
+                ending = settlements.interrupted(attempt)
+            elif replacement is None:
+                ending = settlements.fail(attempt, error)
+            else:
+                ending = settlements.from_exception(attempt, replacement)
         report(ending)
         if child is None:
             return
@@ -66,6 +78,8 @@ class ProcessPool:
             self._discard(child)
         elif self._max_memory is not None and used_bytes > self._max_memory:
             _log.info("handler_process_recycled: the process uses %d MiB of memory", used_bytes >> 20)
+            self._stop([child])
+        elif self._max_jobs is not None and child.job_count >= self._max_jobs:
             self._stop([child])
         else:
             self._release(child)
@@ -97,8 +111,13 @@ class ProcessPool:
         module = attempt.definition.fn.__module__
         features = frozenset(attempt.reports.features)
         child.send(messages.Run(attempt.delivery.SerializeToString(), attempt.deadline_ms, module, features))
-        notified = False
+        child.job_count += 1
+        notified, kill_at = False, math.inf
         while (cause := attempt.cause) in (None, Cause.SHUTDOWN):
+            if time.monotonic() > kill_at:
+                error = errors.HandlerCrashed("the handler's process was killed at its time limit")
+                error.add_note(child.abort())
+                raise error from TimeoutError()
             if cause is not None and not notified:
                 notified = True
                 child.send(messages.Interrupt(cause, attempt.cause_text))
@@ -109,6 +128,8 @@ class ProcessPool:
                     attempt.reports.report_blocked(attempt, reason, message)
                 case messages.JobLog(attempt.token, level, line):
                     attempt.reports.append_log(attempt, level, line)
+                case messages.KillAfter(attempt.token, seconds):
+                    kill_at = time.monotonic() + seconds
                 case messages.Finished(encoded, is_final, used_bytes):
                     settlement = wire.Settlement.FromString(encoded)
                     settlement.job_id, settlement.lease_token = attempt.job_id, attempt.token
@@ -132,12 +153,15 @@ class ProcessPool:
             error.add_note(stack)
             raise error
 
-    def _notify_killed(self, attempt: Attempt, error: Exception) -> None:
+    def _notify_killed(self, attempt: Attempt, error: Exception) -> Exception | None:
+        """Call every middleware, and return the first exception that one offers as the outcome."""
+        replacements = []
         for middleware in self._middleware:
             try:
-                middleware.attempt_killed(Job(attempt), error)
+                replacements.append(middleware.attempt_killed(Job(attempt), error))
             except Exception:  # noqa: BLE001 - the child must still be replaced
                 _log.exception("middleware_failed: %s.attempt_killed", type(middleware).__name__)
+        return next((item for item in replacements if isinstance(item, Exception)), None)
 
     def _acquire(self) -> ChildProcess:
         while True:

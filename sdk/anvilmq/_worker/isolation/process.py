@@ -35,6 +35,7 @@ class ChildProcess:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._killed = False
+        self.job_count = 0
         self._connection, remote = Pipe()
         self._stacks, stack_writer = Pipe(duplex=False)
         os.set_blocking(self._stacks.fileno(), False)

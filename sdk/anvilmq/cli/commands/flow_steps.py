@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Unpack
 
 from anvilmq.cli import exits
 from anvilmq.cli.commands.flows import FlowId
 from anvilmq.cli.context import Cli
 from anvilmq.cli.input import values
 from anvilmq.cli.input.options import argument, option
+from anvilmq.cli.operations import paging
+from anvilmq.cli.operations.paging import PageFlags
 
 SignalStep = Annotated[
-    str | None, argument("[STEP]", "Name of a signal step. Defaults to the only one that is waiting.")
+    str | None,
+    argument(
+        "[STEP]", "Name of a signal step, or a path such as deploy.approve. Defaults to the only one that is waiting."
+    ),
 ]
 
 
@@ -36,6 +41,30 @@ async def steps(
             cli.terminal.out(step.job.job_id)
         return
     flow_watching.print_tree(cli, response, fold=not unfolded, as_steps=True)
+
+
+async def list_approvals(
+    cli: Cli,
+    flow_id: Annotated[str | None, argument("[ID]", "Show the approvals of this flow, with their data.")] = None,
+    *,
+    queue: Annotated[str | None, option("--queue QUEUE", "Only list approvals that belong to this queue.")] = None,
+    **flags: Unpack[PageFlags],
+) -> None:
+    """List the steps that are waiting for approval.
+
+    With an ID, it also shows the results of the steps before each approval, and the payloads of the steps after it.
+    """
+    from anvilmq._transport import features
+    from anvilmq.cli.output import approval_views
+    from anvilmq_proto.v1.flow_service_pb2 import ListApprovalsRequest
+    from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
+
+    request = ListApprovalsRequest(queue=queue or "", job_id=flow_id or "", include_data=bool(flow_id))
+    async with cli.admin() as admin:
+        features.require({"listing approvals": "approvals"}, await admin.get_server_info(GetServerInfoRequest()))
+        view = approval_views.view(cli.now_ms())
+        listing = cli.printer.listing(view, detailed=bool(flow_id))
+        await paging.print_pages(listing, flags, admin.list_approvals, request, lambda page: page.approvals)
 
 
 async def approve(
@@ -66,7 +95,8 @@ async def approve(
     async with cli.admin() as admin:
         root = (await step_lookup.fetch(admin, flow_id)).root
         name = step or step_lookup.awaiting_signal(root)
-        response = await admin.signal_job(SignalJobRequest(job_id=root.job.job_id, name=name, value=value))
+        job_id, signal = step_lookup.signal_target(root, name)
+        response = await admin.signal_job(SignalJobRequest(job_id=job_id, name=signal, value=value))
     if cli.printer.format.is_table:
         cli.terminal.out(f"{name} {'was already ' if response.existing else ''}approved")
     else:
@@ -95,6 +125,8 @@ async def reject(
         root = (await step_lookup.fetch(admin, flow_id)).root
         name = step or step_lookup.awaiting_signal(root)
         response = await admin.cancel_job(CancelJobRequest(job_id=step_lookup.undecided(root, name), reason=reason))
+    if response.ended_before:
+        raise exits.CommandExit(exits.CONFLICT, f"error: the step {name!r} ended before it could be rejected")
     if cli.printer.format.is_table:
         cli.terminal.out(f"{name} rejected")
     else:

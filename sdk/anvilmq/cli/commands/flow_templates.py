@@ -153,10 +153,10 @@ def render(
 
     entries = _entries(cli, [file])
     if len(entries) > 1:
-        raise exits.UsageError("FILE", f"expected one template, got {len(entries)}")
+        raise exits.UsageError("", f"expected one template, got {len(entries)}")
     template = entries[0].value
     if isinstance(template, ManifestError):
-        raise exits.UsageError("FILE", f"{entries[0].where}: {template}")
+        raise exits.UsageError("", f"{entries[0].where}: {template}")
     try:
         template_rules.lint(template)
     except ManifestError as error:

@@ -89,7 +89,7 @@ def add(
     entries = documents.read([file], cli.terminal, flow_files.to_tree)
     for entry in entries:
         if isinstance(entry.value, ManifestError):
-            raise exits.UsageError("FILE", f"{entry.where}: {entry.value}")
+            raise exits.UsageError("", f"{entry.where}: {entry.value}")
         trees.append(entry.value)
     key = values.key("--idempotency-key", idempotency_key)
     if len(trees) > 1 and (wait or key):
@@ -267,6 +267,9 @@ async def list_flows(
         list[str] | None,
         option("--state A,B", "Only list flows whose root job is in one of these states. Can be repeated."),
     ] = None,
+    awaiting_approval: Annotated[
+        bool, option("--awaiting-approval", "Only list flows with a step that is waiting for approval.")
+    ] = False,
     **flags: Unpack[PageFlags],
 ) -> None:
     """List flows, newest first."""
@@ -276,7 +279,9 @@ async def list_flows(
 
     words = values.split_lists("--state", state)
     names = [values.enum_name("--state", types_pb2.JobState, word) for word in words]
-    request = ListFlowsRequest(queue=queue or "", template=template or "", root_states=names)
+    request = ListFlowsRequest(
+        queue=queue or "", template=template or "", root_states=names, awaiting_approval=awaiting_approval
+    )
     async with cli.admin() as admin:
         listing = cli.printer.listing(flow_views.roots(cli.now_ms()))
         await paging.print_pages(listing, flags, admin.list_flows, request, lambda page: page.roots)

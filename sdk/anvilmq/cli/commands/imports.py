@@ -52,5 +52,5 @@ def cronjobs(
     if pool is not None and not _POOL_NAME.fullmatch(pool):
         raise exits.UsageError("--pool", f"must be 1 to 30 lowercase letters, digits or inner dashes, got {pool!r}")
     if not files and cli.terminal.stdin.isatty():
-        raise exits.UsageError("FILE", "name a file, or pipe in the output of `kubectl get cronjobs -o yaml`")
+        raise exits.UsageError("", "name a file, or pipe in the output of `kubectl get cronjobs -o yaml`")
     return cronjob_import.run(cli.terminal, files or ["-"], Options(time_zone or "", history, suspend, pool or ""))

@@ -166,7 +166,7 @@ def read(paths: Iterable[str], terminal: Terminal) -> Input:
     for path in paths:
         file_name = files.display_name(path)
         duplicates: list[str] = []
-        parsed = _parse(files.read("FILE", path, terminal), file_name, duplicates)
+        parsed = _parse(files.read("", path, terminal), file_name, duplicates)
         result.warnings.extend(f"{file_name}: {message}" for message in duplicates)
         for position, document in enumerate(_with_template_objects(parsed, file_name), start=1):
             if not _is_cronjob(document):
@@ -218,7 +218,7 @@ def _parse(data: bytes, file_name: str, duplicates: list[str]) -> list[dict[str,
     for document in parsed:
         if not isinstance(document, dict):
             raise UsageError(
-                "FILE",
+                "",
                 f"{file_name}: expected a Kubernetes manifest, got {str(document)[:60]!r}; "
                 "export CronJobs with `kubectl get cronjobs -o yaml`",
             )

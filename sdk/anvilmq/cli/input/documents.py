@@ -44,9 +44,9 @@ def read(paths: Iterable[str], terminal: Terminal, convert: Callable[[Any], T]) 
     entries: list[Entry[T]] = []
     for path in paths:
         source = files.display_name(path)
-        documents = list(_flatten(_parse(files.read("FILE", path, terminal), source)))
+        documents = list(_flatten(_parse(files.read("", path, terminal), source)))
         if not documents:
-            raise UsageError("FILE", f"{source} contains no definitions")
+            raise UsageError("", f"{source} contains no definitions")
         for position, document in enumerate(documents, start=1):
             name = _name(document)
             where = f"{source}{f' ({position})' if len(documents) > 1 else ''}{f': {name}' if name else ''}"
@@ -119,7 +119,7 @@ def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any
     try:
         data = data.decode(encoding).encode()
     except UnicodeError:
-        raise UsageError("FILE", f"{source} {files.encoding_problem(data) or f'is not valid {encoding}'}") from None
+        raise UsageError("", f"{source} {files.encoding_problem(data) or f'is not valid {encoding}'}") from None
     try:
         # msgspec silently keeps the last of two equal keys, so check for them separately.
         json.loads(data, object_pairs_hook=check_keys)

@@ -53,9 +53,9 @@ def _build(name: str, spec: TemplateSpec) -> FlowTemplate:
         depths[node.name] = depths.get(node.parent, 0) + 1
         if depths[node.name] > _MAX_ENCODABLE_DEPTH:
             raise ManifestError(f"nodes[{index}]: is nested too deeply; use fewer levels")
-    for index, step in enumerate(spec.steps):
+    for field, step in spec.steps_by_field.items():
         if step.job is not None:
-            validation.check_job(step.job, f"steps[{index}].job")
+            validation.check_job(step.job, f"{field}.job")
     template = convert.template(name, spec, msgspec.json.encode)
     if template.root.on_failure:
         raise ManifestError("nodes[0].onFailure: cannot be set on the root, which has no parent")

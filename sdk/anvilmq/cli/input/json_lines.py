@@ -43,7 +43,7 @@ class Source:
         file.seek(0)
         head = file.read(4)
         if not (encoding := json.detect_encoding(head)).startswith("utf-8"):
-            raise UsageError("FILE", f"{name} is encoded as {encoding.upper()}; save it as UTF-8")
+            raise UsageError("", f"{name} is encoded as {encoding.upper()}; save it as UTF-8")
         digest = hashlib.sha256(head)
         while chunk := file.read(1 << 20):
             digest.update(chunk)
@@ -75,11 +75,11 @@ class Source:
         data = self._file.read(files.MAX_BYTES + 1)
         if len(data) > files.MAX_BYTES:
             remedy = "convert it to JSON Lines with jq -c '.[]'"
-            raise UsageError("FILE", f"a JSON array is limited to {files.MAX_BYTES >> 20} MiB; {remedy}")
+            raise UsageError("", f"a JSON array is limited to {files.MAX_BYTES >> 20} MiB; {remedy}")
         try:
             return msgspec.json.decode(data.removeprefix(BOM_UTF8), type=list[msgspec.Raw])
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
-            raise UsageError("FILE", f"{self.name} is not a valid JSON array: {error}") from error
+            raise UsageError("", f"{self.name} is not a valid JSON array: {error}") from error
 
 
 @contextlib.contextmanager
@@ -92,8 +92,8 @@ def open_source(path: str, terminal: Terminal, *, prefer_array: bool) -> Iterato
                 pipe, file = file, stack.enter_context(tempfile.SpooledTemporaryFile(8 << 20))
                 shutil.copyfileobj(pipe, file)
             elif not file.seekable():
-                raise UsageError("FILE", f"{path} is a pipe; send it to stdin and use - instead")
+                raise UsageError("", f"{path} is a pipe; send it to stdin and use - instead")
             source = Source(file, files.display_name(path), prefer_array=prefer_array)
         except OSError as error:
-            raise UsageError("FILE", f"{path} cannot be read: {error.strerror}") from error
+            raise UsageError("", f"{path} cannot be read: {error.strerror}") from error
         yield source

@@ -24,7 +24,9 @@ Log = Annotated[bool, option("--log", "Print the job's log to stderr while waiti
 DryRun = Annotated[bool, option("--dry-run", "Show what would happen without changing anything.")]
 NamePrefix = Annotated[str | None, option("--prefix TEXT", "Only list names that start with this text.")]
 CancelReason = Annotated[str | None, option("--reason TEXT", "Reason to record on each job, up to 1 KiB.")]
-SkipCompensation = Annotated[bool, option("--force", "Skip or stop the compensation of durable handlers.")]
+SkipCompensation = Annotated[
+    bool, option("--force", "Skip or stop clean-up steps and the compensation of durable handlers.")
+]
 ResetAttempts = Annotated[
     bool, option("--reset-attempts", "Reset the attempt count. By default, each job gets one more attempt.")
 ]

@@ -37,7 +37,7 @@ def run(terminal: Terminal, paths: list[str], options: Options) -> int:
     others = ", ".join(f"{count} {kind}" for kind, count in sorted(parsed.other_kinds.items()))
     if not parsed.sources and not parsed.errors:
         reason = f"only {others}" if others else "check the namespace and the command that produced it"
-        raise exits.UsageError("FILE", f"no CronJobs in {', '.join(map(files.display_name, paths))}; {reason}")
+        raise exits.UsageError("", f"no CronJobs in {', '.join(map(files.display_name, paths))}; {reason}")
     for warning in parsed.warnings:
         terminal.error(f"warning: {warning}")
     lint, errors = _load_lint(terminal, options.time_zone), list(parsed.errors)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from anvilmq.cli import exits
@@ -15,12 +16,17 @@ if TYPE_CHECKING:
 
 async def fetch(admin: Admin, job_id: str) -> GetFlowResponse:
     """Return the whole flow that a job belongs to."""
-    return await admin.get_flow(GetFlowRequest(job_id=job_id, from_root=True, max_children=1_000))
+    return await admin.get_flow(GetFlowRequest(job_id=job_id, from_root=True, depth=100, max_children=1_000))
 
 
 def named(root: FlowTree, name: str) -> str:
     """Return the job ID of a step."""
     return _find(root, name).job.job_id
+
+
+def signal_target(root: FlowTree, path: str) -> tuple[str, str]:
+    """Return the job ID and the signal name that reach a step."""
+    return (named(root, path), path.rpartition(".")[2]) if "." in path else (root.job.job_id, path)
 
 
 def undecided(root: FlowTree, name: str) -> str:
@@ -35,15 +41,15 @@ def undecided(root: FlowTree, name: str) -> str:
 
 def _find(root: FlowTree, name: str) -> flow_steps.FlowStep:
     steps = _steps(root)
-    if (step := next((step for step in steps if step.name == name), None)) is None:
-        known = ", ".join(step.name for step in steps[:20])
+    if (step := next((step for step in steps if step.path == name), None)) is None:
+        known = ", ".join(step.path for step in steps[:20])
         raise exits.CommandExit(exits.NOT_FOUND, f"error: the flow has no step {name!r}; its steps include {known}")
     return step
 
 
 def awaiting_signal(root: FlowTree) -> str:
     """Return the name of the only step that is waiting for its signal."""
-    names = [step.name for step in _steps(root) if step.phase == "awaiting_signal"]
+    names = [step.path for step in _steps(root) if step.phase == "awaiting_signal"]
     if not names:
         message = f"error: no step is waiting for a signal; see `anvilmq flow steps {root.job.job_id}`"
         raise exits.CommandExit(exits.CONFLICT, message)
@@ -60,7 +66,15 @@ def describe_retry(name: str, state: int) -> str:
 
 
 def _steps(root: FlowTree) -> list[flow_steps.FlowStep]:
-    if not flow_steps.is_graph(root):
+    steps = list(_descendants(root, ()))
+    if not flow_steps.is_graph(root) and not any(step.node.step.kind for step in steps):
         message = "error: the flow is a tree and has no steps; use `anvilmq job signal` or `anvilmq job retry`"
         raise exits.CommandExit(exits.CONFLICT, message)
-    return flow_steps.in_running_order(root)
+    return steps
+
+
+def _descendants(node: FlowTree, parents: tuple[str, ...]) -> Iterator[flow_steps.FlowStep]:
+    """Yield the children and then their descendants, including the steps of graphs that handlers called."""
+    yield from (flow_steps.FlowStep(child.job.node_key, child, (), parents=parents) for child in node.children)
+    for child in node.children:
+        yield from _descendants(child, (*parents, child.job.node_key))

@@ -67,7 +67,7 @@ def print_tree(cli: Cli, root: FlowNode) -> None:
         return
     for line in flow_views.tree_lines(root):
         cli.terminal.out(line)
-    steps = [(step.name, step.job) for step in root.graph.steps if step.HasField("job")]
+    steps = [(step.name, step.job) for step in (*root.graph.steps, *root.graph.finally_steps) if step.HasField("job")]
     for name, job in steps or [(node.key or "root", node.job) for node in _walk(root)]:
         cli.terminal.out(f"{name}: {job.data.decode(errors='replace') or 'no data'}")
 

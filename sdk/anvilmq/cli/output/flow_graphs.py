@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from anvilmq.cli.output import flow_trees, job_views
-from anvilmq.cli.output.tables import one_line, truncate
+from anvilmq.cli.output.tables import one_line, truncate, width
 from anvilmq.tooling import flow_steps, proto_values, time_text
 from anvilmq.tooling.flow_steps import FlowStep
 from anvilmq_proto.v1 import flow_service_pb2 as flows
@@ -14,41 +14,46 @@ from anvilmq_proto.v1 import types_pb2 as types
 
 TIMELINE_WIDTH: Final = 16
 _MAX_ARROWS: Final = 3
-_MAX_FAILED_ITEMS: Final = 5
 _HEADER: Final = ("STEP", "STATE", "TIME", "TIMELINE", "DETAILS")
 
 
 def lines(root: flows.FlowTree, now_ms: int, *, fold: bool = True) -> list[str]:
     """Return a title and a table of the steps. With `fold`, only the first failed items of a loop are listed."""
-    steps = flow_steps.in_running_order(root)
+    steps = list(flow_steps.outline(root, fold=fold))
     start, length = flow_steps.time_range(root, steps, now_ms)
-    finished = {step.name for step in steps if step.job.finished_at_ms}
+    finished = {(*step.parents, step.name) for step in steps if step.job.finished_at_ms}
     rows: list[Sequence[str]] = [_HEADER]
     for step in steps:
-        rows.append((_label(step), *_progress(step, start, length, now_ms), _details(step, finished, now_ms)))
-        items = [FlowStep(child.job.node_key, child, ()) for child in step.node.children if step.node.step.kind]
-        for item in [item for item in items if item.phase == "failed"][:_MAX_FAILED_ITEMS] if fold else items:
-            details = f"{_details(item, finished, now_ms)}  {item.job.job_id}".strip()
-            rows.append((f"  [{one_line(item.name)}]", *_progress(item, start, length, now_ms), details))
-    widths = [max(len(row[column]) for row in rows) for column in range(len(_HEADER))]
-    table = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
+        details = f"{_details(step, finished, now_ms)}  {step.job.job_id if step.is_item else ''}".strip()
+        rows.append(("  " * len(step.parents) + _label(step), *_progress(step, start, length, now_ms), details))
+    widths = [max(width(row[column]) for row in rows) for column in range(len(_HEADER))]
+    padded = ([cell + " " * (size - width(cell)) for cell, size in zip(row, widths, strict=True)] for row in rows)
+    table = ["  ".join(cells).rstrip() for cells in padded]
     job, unread = root.job, root.job.child_count - len(root.children)
-    state = job_views.state_text(job) if job.finished_at_ms else "running"
-    title = f"{one_line(job.name)}  {state}  {time_text.short(length)}  {one_line(job.job_id)}"
+    facts = (job.name, flow_steps.describe_flow(root), time_text.short(length), job.job_id, _deadline(root, now_ms))
+    title = "  ".join(map(one_line, filter(None, facts)))
     return [title, *table, *([f"… {unread} more not fetched (increase --max-children or --depth)"] if unread else [])]
 
 
 def definition_lines(graph: types.Graph) -> list[str]:
     """Describe the steps of a template in the order in which they are listed."""
-    return [f"{step.name}  {', '.join(_definition(step))}" for step in graph.steps]
+    steps = [f"{step.name}  {', '.join(_definition(step))}" for step in graph.steps]
+    steps += [f"{step.name}  {', '.join(_definition(step))}, clean-up" for step in graph.finally_steps]
+    limits = {"the steps time out": graph.timeout_ms, "clean-up times out": graph.finally_timeout_ms}
+    return [*steps, *(f"({subject} after {time_text.exact(ms)})" for subject, ms in limits.items() if ms)]
 
 
 def _definition(step: types.Step) -> Iterator[str]:
-    yield "signal" if step.HasField("signal") else f"{step.job.queue}/{step.job.name}"
+    if step.HasField("template"):
+        yield f"template {step.template.name}"
+    else:
+        yield "signal" if step.HasField("signal") else f"{step.job.queue}/{step.job.name}"
     if step.depends_on:
         yield f"after {' and '.join(step.depends_on)}"
     if step.for_each_json:
         yield f"for each {truncate(step.for_each_json, 60)}"
+    if step.HasField("max_failures"):
+        yield f"up to {step.max_failures} can fail"
     if step.run_if > types.RUN_IF_SUCCEEDED:
         yield f"run if {proto_values.enum_label(types.RunIf, step.run_if)}"
     if step.HasField("when"):
@@ -61,7 +66,14 @@ def _definition(step: types.Step) -> Iterator[str]:
 def _label(step: FlowStep) -> str:
     shown, others = ", ".join(step.after[:_MAX_ARROWS]), len(step.after) - _MAX_ARROWS
     before = f"{shown} and {others} more" if others > 0 else shown
-    return one_line(f"{step.name} ← {before}" if before else step.name)
+    return one_line(f"{step.name} ← {before}" if before else step.label)
+
+
+def _deadline(node: flows.FlowTree, now_ms: int) -> str:
+    if not node.job.expires_at_ms or node.job.finished_at_ms or not node.job.jobless:
+        return ""
+    subject = "clean-up " if flow_steps.is_cleaning_up(node) else ""
+    return f"{subject}times out in {time_text.short(max(0, node.job.expires_at_ms - now_ms))}"
 
 
 def _progress(step: FlowStep, start: int, length: int, now_ms: int) -> tuple[str, str, str]:
@@ -73,17 +85,26 @@ def _progress(step: FlowStep, start: int, length: int, now_ms: int) -> tuple[str
     return step.phase, time_text.short(span[1] - span[0]), bar
 
 
-def _details(step: FlowStep, finished: set[str], now_ms: int) -> str:
-    job, facts = step.job, [step.items]
-    if step.phase == "pending" and (waiting := [name for name in step.after if name not in finished]):
+def _details(step: FlowStep, finished: set[tuple[str, ...]], now_ms: int) -> str:
+    job, info, decision = step.job, step.node.step, step.node.decision
+    template = f"template {info.template}" if info.template and not step.is_item else ""
+    facts = ["clean-up" if info.cleanup else "", template, step.items, _deadline(step.node, now_ms)]
+    if step.node.HasField("decision"):
+        facts.append(
+            f"{flow_steps.describe_decision(decision)} at {time_text.iso(decision.decided_at_ms // 1_000 * 1_000)}"
+        )
+    if step.phase == "pending" and (waiting := [name for name in step.after if (*step.parents, name) not in finished]):
         facts.append(f"waiting for {waiting[0]}" + (f" and {len(waiting) - 1} more" if len(waiting) > 1 else ""))
     elif step.phase == "awaiting_signal":
-        facts.append(f"times out in {time_text.short(job.expires_at_ms - now_ms)}" if job.expires_at_ms else "")
-        facts.append(f"run `anvilmq flow approve {job.flow_id} {step.name}`")
+        facts.append(f"run `anvilmq flow approve {job.flow_id} {step.path}`")
     elif step.phase == "skipped":
         facts.append(job.finish_message.removeprefix("skipped "))
     elif step.phase in ("failed", "cancelled"):
-        facts += ["optional" if step.node.step.optional else "", job.finish_message or job_views.reason_text(job)]
+        message = job.finish_message or job_views.reason_text(job)
+        facts += [
+            "optional" if info.optional else "",
+            "" if message == "rejected" and decision.decided_at_ms else message,
+        ]
     if job.attempt > 1:
         facts.append(f"attempt {job.attempt}")
     return truncate(one_line(", ".join(filter(None, facts))), flow_trees.MAX_REASON_LENGTH)

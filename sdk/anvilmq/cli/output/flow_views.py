@@ -29,13 +29,13 @@ def summary(now_ms: int) -> View[flows.FlowSummary]:
     return View(
         columns=(
             Column("ID", lambda flow: flow.flow_id),
-            Column("STATE", job_views.state_text),
+            Column("STATE", _state_text),
             Column("PROGRESS", lambda flow: progress_text(flow.counts)),
             Column("AGE", lambda flow: time_text.age(flow.created_at_ms, now_ms)),
         ),
         details=lambda flow: [
             ("Id", flow.flow_id),
-            ("State", job_views.state_text(flow)),
+            ("State", _state_text(flow)),
             ("Reason", job_views.reason_text(flow)),
             ("Progress", f"{progress_text(flow.counts)} nodes"),
             ("Nodes", counts_text(flow.counts)),
@@ -54,7 +54,7 @@ def roots(now_ms: int) -> View[types.Job]:
             Column("ID", lambda job: job.job_id),
             Column("QUEUE", lambda job: job.queue),
             Column("NAME", lambda job: job.name),
-            Column("STATE", job_views.state_text),
+            Column("STATE", _state_text),
             Column("AGE", lambda job: time_text.age(job.created_at_ms, now_ms)),
             Column("PENDING", lambda job: str(job.pending_children or ""), wide=True),
             Column("REASON", lambda job: proto_values.enum_label(types.FinishReason, job.finish_reason), wide=True),
@@ -118,6 +118,10 @@ def tree_lines(node: types.FlowNode, head: str = "", indent: str = "") -> list[s
         is_last = index == len(node.children) - 1
         lines += tree_lines(child, f"{indent}{'└─ ' if is_last else '├─ '}", f"{indent}{'   ' if is_last else '│  '}")
     return lines
+
+
+def _state_text(flow: types.Job | flows.FlowSummary) -> str:
+    return "awaiting_approval" if flow.waiting_approvals else job_views.state_text(flow)
 
 
 def _parameter(parameter: templates.FlowParameter) -> str:

@@ -98,15 +98,16 @@ class Printer:
         else:
             self.message(response)
 
-    def listing(self, view: View[M]) -> Listing[M]:
-        """Start a list that is filled one page at a time."""
-        return Listing(self, self._terminal, view)
+    def listing(self, view: View[M], *, detailed: bool = False) -> Listing[M]:
+        """Start a list that is filled one page at a time. With `detailed`, each item's fields replace the table."""
+        return Listing(self, self._terminal, view, detailed=detailed)
 
 
 class Listing(Generic[M]):
     """Prints a paged list. The jsonl and name formats are streamed, and the others are buffered until `end`."""
 
-    def __init__(self, printer: Printer, terminal: Terminal, view: View[M]) -> None:
+    def __init__(self, printer: Printer, terminal: Terminal, view: View[M], *, detailed: bool = False) -> None:
+        self._detailed = detailed
         self._printer = printer
         self._terminal = terminal
         self._view = view
@@ -127,7 +128,11 @@ class Listing(Generic[M]):
     def end(self, next_page_token: str) -> None:
         """Finish the list. The token is empty if there are no more pages."""
         output_format = self._printer.format
-        if output_format.is_table:
+        if output_format.is_table and self._detailed and self._buffered:
+            for index, item in enumerate(self._buffered):
+                self._terminal.write("\n" if index else "")
+                self._printer.one(item, self._view)
+        elif output_format.is_table:
             columns = [column for column in self._view.columns if not column.wide or output_format is Format.WIDE]
             tables.print_table(self._terminal, columns, self._buffered)
         elif output_format in {Format.JSON, Format.YAML}:

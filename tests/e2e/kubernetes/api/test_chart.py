@@ -217,6 +217,18 @@ def test_unpublished_operator_image_is_never_pulled(value, policy):
     assert f"imagePullPolicy: {policy}\n" in chart.render(f"--set=image.{value}")
 
 
+@pytest.mark.parametrize("tag", ["0.1.0", "0.2.0", "v0.2.0", "0.2.0-gb93a2b5"])
+def test_operator_image_of_an_earlier_release_is_rejected_with_the_remedy(tag):
+    with pytest.raises(CommandError, match=rf"image\.tag selects anvilmq/operator:{tag},.* --set image\.tag="):
+        chart.render(f"--set=image.tag={tag}")
+    assert f"anvilmq/operator:{tag}" in chart.render(f"--set=image.tag={tag},image.skipVersionCheck=true")
+
+
+@pytest.mark.parametrize("values", ["image.tag=0.2.07", "image.tag=10.2.0", "brokerImage.tag=0.2.0"])
+def test_other_tags_are_accepted(values):
+    assert values.partition("=")[2] in chart.render(f"--set={values}")
+
+
 def test_chart_works_as_a_conditional_dependency_of_an_umbrella_chart(tmp_path):
     dependency = {"name": "anvilmq", "version": ">=0.0.0-0", "alias": "jobs", "condition": "jobs.enabled"}
     metadata = {"apiVersion": "v2", "name": "platform", "version": "1.0.0", "dependencies": [dependency]}

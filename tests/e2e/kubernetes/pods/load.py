@@ -40,6 +40,19 @@ async def note(job: Job, args: str) -> None:
         print("ended", args, job.id, job.starts, int(completed), time.monotonic(), flush=True)
 
 
+@app.job(queue="reports", name="trial")
+async def trial(job: Job, args: None) -> str:
+    """Save a step, and then sleep until the test promotes the job."""
+
+    async def sign_up() -> str:
+        print("signed up", flush=True)
+        return "signed up"
+
+    result = await job.step("sign-up", sign_up)
+    await job.sleep("trial", "14d")
+    return result
+
+
 async def produce(label: str) -> None:
     numbers, stop = itertools.count(1), asyncio.Event()
     async with app, asyncio.TaskGroup() as group:

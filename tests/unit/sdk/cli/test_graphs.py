@@ -1,5 +1,6 @@
 """Checking, running, drawing, approving and retrying graphs."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -48,10 +49,10 @@ def test_steps_are_drawn_in_running_order_and_can_be_approved(shell, broker, flo
     broker.advance(4)
     drawn = shell.run("flow steps", flow_id)
     assert drawn.lines == [
-        f"sales running 16s {flow_id}",
+        f"sales awaiting_approval 16s {flow_id}",
         "STEP STATE TIME TIMELINE DETAILS",
         "list completed 8s █████████·······",
-        "convert ← list completed 4s ········█████··· 1/1 items",
+        "convert ← list completed 4s ········█████··· 1 completed",
         f"approve ← convert awaiting_signal 4s ············████ times out in 56s, run `anvilmq flow approve {flow_id} approve`",
         "publish ← convert, approve pending ················ waiting for approve",
         "alert ← publish pending ················ waiting for publish",
@@ -93,6 +94,44 @@ def test_a_failed_item_is_shown_and_the_flow_can_be_retried_from_a_step(shell, b
     assert broker.job(broker.claim("etl")["job_id"]).name == "list"
 
 
+def test_an_approver_finds_inspects_and_decides_an_approval(shell, broker, flow_id):
+    assert shell.run("flow list --awaiting-approval -o name").lines == []
+    broker.complete(broker.claim("etl"), b"true")
+    assert shell.run("flow approvals").lines[1] == f"{flow_id} sales approve 0ms 1m"
+    assert "awaiting_approval" in shell.run("flow list --awaiting-approval").lines[1]
+    assert "State: awaiting_approval" in shell.run("flow get", flow_id).lines
+    assert shell.run("flow approvals", flow_id).lines[-2:] == ["Results: convert: [true]", "Next steps: publish: null"]
+    shell.run("flow reject", flow_id)
+    assert shell.run("flow approvals -o name").lines == []
+    (row,) = [line for line in shell.run("flow steps", flow_id).lines if line.startswith("approve")]
+    assert re.search(r"cancelled .* rejected at \d{4}-.*Z$", row)
+
+
+def test_nested_steps_are_drawn_and_decided_by_their_paths(shell):
+    region = "{name: region, steps: [{name: approve, signal: {}}, {name: apply, dependsOn: [approve], job: {queue: q, name: a}}]}"
+    assert shell.run("flow template apply -", stdin=region).code == 0
+    rollout = """
+    timeoutSeconds: 600
+    steps: [{name: each, forEach: [eu, {zone: 2}], maxFailures: 1, template: {name: region}}]
+    finally: [{name: unlock, job: {queue: q, name: unlock}}]
+    """
+    flow_id = shell.run("flow add -", stdin=rollout).out.strip()
+    assert [line.split()[2:4] for line in shell.run("flow approvals").lines[2:]] == [["each.0.approve", "(eu)"]]
+    assert "each.0.approve, each.1.approve" in shell.run("flow approve", flow_id).err
+    assert shell.run("flow reject", flow_id, "each.1.approve").code == 0
+    title, _, *rows = shell.run("flow steps", flow_id).lines
+    assert title == f"flow awaiting_approval 1ms {flow_id} times out in 10m"
+    assert rows[0].endswith("template region, 1 failed, 1 unfinished")
+    assert [re.split(" [0-9·]", row)[0] for row in rows[1:]] == [
+        '[1] {"zone":2} failed', "approve cancelled", "apply ← approve skipped",
+        "[0] eu running", "approve awaiting_signal", "apply ← approve pending",
+        "unlock pending",
+    ]  # fmt: skip
+    assert shell.run("flow approve", flow_id).out == "each.0.approve approved\n"
+    shell.run("flow cancel", flow_id)
+    assert shell.run("flow steps", flow_id).lines[0].endswith(f"cleaning_up 1ms {flow_id} clean-up times out in 1h")
+
+
 def test_a_tree_can_be_drawn_in_running_order(shell):
     nodes = "nodes: [{name: r, job: {queue: q, name: album}}, {name: cover, parent: r, job: {queue: q, name: n}}]"
     flow_id = shell.run("flow add -", stdin=nodes).out.strip()
@@ -126,7 +165,7 @@ def test_a_template_can_be_linted_rendered_and_applied_from_its_own_output(shell
         ("in: [true]", "notIn: [[]]", "steps[3].when.notIn: in step 'approve'"),
         ("name: alert\n", "name: a.b\n", "steps[4].name: in step 'a.b'"),
         ("name: alert}", "name: alert, headers: {A: c}}", "steps[4].job.headers"),
-        ("$(item)", "$(itme)", "'$(steps.NAME.result.FIELD)', '$(item)' or '$(item.FIELD)'"),
+        ("$(item)", "$(itme)", "'$(item)', '$(item.FIELD)', '$(flow.state)'"),
         ("$(params.region)", "$(params.regoin)", "use one of params.region, run.date"),
         (
             "{value: $(steps.convert.result.0), in: [true]}",

@@ -1,5 +1,6 @@
 """Help text and option parsing."""
 
+import re
 import subprocess
 import sys
 
@@ -16,6 +17,7 @@ WITHOUT_DATA = {
     "dev",
     "outbox relay",
     "worker run",
+    "worker celery",
     "worker exec",
     "worker http",
     "import cronjobs",
@@ -44,11 +46,12 @@ def test_command_list():
         "admin backup", "admin compact", "admin maintenance", "admin restore", "admin storage", "admin verify",
         "admin migrate", "doctor", "events", "dedup get", "dedup release",
         "group list", "group get", "group set", "group pause", "group resume", "group limit-for",
-        "worker run", "worker exec", "worker http", "worker list", "worker drain", "outbox relay",
+        "worker run", "worker celery", "worker exec", "worker http", "worker list", "worker drain", "outbox relay",
         "schedule list", "schedule get", "schedule preview", "schedule run", "schedule suspend", "schedule resume",
         "schedule rm", "schedule apply", "schedule lint", "schedule backfill",
         "receipt list", "receipt get", "receipt release", "receipt rm",
         "flow add", "flow run", "flow list", "flow get", "flow tree", "flow steps", "flow watch", "flow approve",
+        "flow approvals",
         "flow reject", "flow retry", "flow cancel",
         "flow template list", "flow template get", "flow template apply", "flow template rm", "flow template lint",
         "flow template render",
@@ -142,3 +145,10 @@ def test_short_help_option_works_at_every_level(shell, words):
     assert (result.code, result.err) == (0, "")
     assert result.out.startswith(" ".join(("Usage: anvilmq", *words)))
     assert result.out == shell.run(*words, "--help").out
+
+
+def test_overview_lists_every_command_once_and_starts_with_the_everyday_ones(shell):
+    overview = shell.run("--help").out.partition("\nOptions:")[0]
+    listed = re.findall(r"(?m)^  (\w+)  +\w", overview)
+    assert sorted(listed) == sorted({words.split()[0] for words in COMMANDS})
+    assert listed[:3] == ["job", "schedule", "flow"]

@@ -247,7 +247,7 @@ def test_unreadable_file_is_reported(shell, tmp_path):
     for where in ("nowhere.jsonl", str(tmp_path)):
         result = shell.run("load", "mail", where)
         assert result.code == 2
-        assert result.err.startswith(f"error: FILE: {where} cannot be read: ")
+        assert result.err.startswith(f"error: {where} cannot be read: ")
 
 
 def test_unwritable_rejected_file_is_reported(shell):

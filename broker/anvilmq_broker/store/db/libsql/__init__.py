@@ -1,1 +1,1 @@
-"""The file database. It uses libsql when that is installed, and sqlite3 otherwise."""
+"""The file database. It uses the libsql package or the sqlite3 module."""

@@ -7,12 +7,12 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from anvilmq_broker.store.db.sqlite.connection import Connection
-from anvilmq_broker.store.db.sqlite.stdlib import MIN_SQLITE_VERSION, StdlibConnection
+from anvilmq_broker.store.db.sqlite.stdlib import MIN_SQLITE_VERSION, StdlibConnection, is_libsql
 
 
 def connect(path: Path | str) -> Connection:
-    """Open a database with libsql if it is installed, and with sqlite3 otherwise."""
-    if find_spec("libsql") is None:
+    """Open a database with sqlite3 if it is linked to libSQL, or else with the libsql package if that is installed."""
+    if is_libsql() or find_spec("libsql") is None:
         return StdlibConnection(path)
     from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
 

@@ -17,7 +17,8 @@ from anvilmq_broker.store.db.sqlite.connection import Connection
 PASSIVE_AT: Final = 4 << 20
 """WAL size that triggers a checkpoint. Checkpoints block the engine, so they are kept small (about 5 ms)."""
 TRUNCATE_AT: Final = 64 << 20
-IDLE_BEFORE_TRUNCATE_S: Final = 1.0
+IDLE_TRUNCATE_AT: Final = 2 * PASSIVE_AT
+"""An idle broker keeps a WAL of normal size, because the first commit to an empty one needs a second flush."""
 SPACE_EVERY_S: Final = 1.0
 SPACE_EVERY_BYTES: Final = 16 << 20
 HEADROOM_BYTES: Final = 2 * SPACE_EVERY_BYTES
@@ -45,32 +46,23 @@ class Maintenance:
         self._warn = warn
         self.has_reader = False
         """Whether another process is reading the file. Truncating the WAL would block until it finishes."""
-        self._dirty = True
         self._since_checkpoint = 0
         self._since_space_check = SPACE_EVERY_BYTES
-        self._last_write = monotonic()
-        self._last_space_check = self._last_write
+        self._last_space_check = monotonic()
         self._has_space = True
         self._bytes_to_free = 0
 
     def wrote(self, estimate: int) -> None:
         """Record a commit that added about `estimate` bytes to the WAL."""
-        self._dirty = True
         self._since_checkpoint += estimate + _BYTES_PER_COMMIT
         self._since_space_check += estimate + _BYTES_PER_COMMIT
-        self._last_write = self._monotonic()
 
     def maintain(self, connection: Connection, idle: bool) -> None:
-        """Run a checkpoint if the WAL has grown or the broker is idle."""
-        if not self._dirty:
-            return
+        """Run a checkpoint if the WAL has grown. Reusing the file makes flushes cheaper, so it is rarely truncated."""
         if self._since_checkpoint >= PASSIVE_AT:
-            # Reusing the WAL file makes fsync cheaper, so truncate it only when it is far too large.
-            large = (self._directory / f"{volume.DATABASE}-wal").stat().st_size > TRUNCATE_AT
-            self._checkpoint(connection, "TRUNCATE" if large else "PASSIVE")
-        elif idle and self._monotonic() - self._last_write >= IDLE_BEFORE_TRUNCATE_S:
+            self._checkpoint(connection, "TRUNCATE" if self._wal_bytes() > TRUNCATE_AT else "PASSIVE")
+        elif idle and not self.has_reader and self._wal_bytes() > IDLE_TRUNCATE_AT:
             self._checkpoint(connection, "TRUNCATE")
-            self._dirty = self.has_reader
 
     def accepts_adds(self, connection: Connection) -> bool:
         """Return whether free space is above the minimum. The result is refreshed every second and every 16 MiB."""
@@ -102,6 +94,9 @@ class Maintenance:
             self._warn("the volume is full, so its reserved space was released: free some space or expand it")
         # Deleting the reserve file freed as much space as the WAL's size limit, so the checkpoint now fits.
         self._checkpoint(connection, "TRUNCATE")
+
+    def _wal_bytes(self) -> int:
+        return volume.sizes(self._directory)["wal"]
 
     def _mark_full(self) -> None:
         self._has_space = False

@@ -5,6 +5,8 @@ from __future__ import annotations
 import sqlite3
 import sys
 from collections.abc import Generator, Iterable, Sequence
+from contextlib import closing
+from functools import cache
 from typing import Final
 
 from anvilmq_broker.domain.errors import StartupError
@@ -18,10 +20,23 @@ _NEEDS_NAMED_ARGUMENTS: Final = (3, 12) <= sys.version_info < (3, 12, 4)
 """These versions mistake ?1 for a named placeholder, and warn when it is bound from a sequence."""
 
 
+@cache
+def is_libsql() -> bool:
+    """Return whether the sqlite3 module is linked to libSQL.
+
+    This tries an extension to the SQL syntax, because a patched SQLite can report the same source ID as libSQL.
+    """
+    with closing(sqlite3.connect(":memory:")) as connection:
+        try:
+            connection.execute("CREATE TABLE probe (value) RANDOM ROWID")
+        except sqlite3.OperationalError:
+            return False
+    return True
+
+
 class StdlibConnection(Connection):
     """A sqlite3 connection in autocommit mode."""
 
-    driver = "sqlite3"
     _driver_error = sqlite3.Error
 
     def stream(self, sql: str) -> Generator[Row]:
@@ -45,6 +60,7 @@ class StdlibConnection(Connection):
                 f"SQLite 3.38 or later is required, but this Python uses {sqlite3.sqlite_version}: use a Python build "
                 "with a newer SQLite, such as one from `uv python install`",
             )
+        self.driver = "sqlite3+libsql" if is_libsql() else "sqlite3"
         return sqlite3.connect(path, isolation_level=None, check_same_thread=False, cached_statements=512, uri=True)
 
     def _fetch(self, sql: str, args: Sequence[Scalar]) -> list[Row]:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import lifecycle
-from anvilmq_broker.domain.jobs.job import Job, log_removal
+from anvilmq_broker.domain.jobs.job import CLEANUP, Job, log_removal
 from anvilmq_broker.domain.messages.jobs import DeletedJobs, DeleteJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
@@ -46,9 +46,10 @@ def keep_for_parents(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
 
 
 def check(jobs: Sequence[Job], allowed: list[str] | None, *, force: bool) -> Rejection | None:
-    """Return a rejection if one of the jobs is in an unauthorized queue, or is active and `force` is not set."""
-    active = (job for job in jobs if job.token is not None and not force)
-    return queue_scope.check(jobs, allowed) or next(map(rejections.job_active, active), None)
+    """Return a rejection if one of the jobs is in an unauthorized queue, or needs `force` to be deleted."""
+    active = (rejections.job_active(job) for job in jobs if job.token is not None)
+    cleanups = (rejections.cleanup_pending(job) for job in jobs if job.graph_flags & CLEANUP and not job.terminal)
+    return queue_scope.check(jobs, allowed) or (None if force else next(active, None) or next(cleanups, None))
 
 
 def find_blocked(trees: subtrees.Subtrees, allowed: list[str] | None, *, force: bool) -> dict[int, Rejection]:

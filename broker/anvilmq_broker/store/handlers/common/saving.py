@@ -7,9 +7,10 @@ from collections.abc import Sequence
 from anvilmq_broker.domain.flows import flow
 from anvilmq_broker.domain.flows.propagation import JobGraph
 from anvilmq_broker.domain.jobs import lifecycle
-from anvilmq_broker.domain.jobs.job import Change, Job
+from anvilmq_broker.domain.jobs.job import OWNER, Change, Job
 from anvilmq_broker.domain.messages.attempts import Settlement
 from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
+from anvilmq_broker.domain.messages.graphs import MAX_CLEANUP_STEPS
 from anvilmq_broker.domain.queues import dead_letters, deduplication, retention
 from anvilmq_broker.domain.state import AttemptOutcome, ChildFailure, State
 from anvilmq_broker.store import protocol, schema
@@ -87,7 +88,7 @@ def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
 
 def note_finished_steps(tx: Transaction, jobs: Sequence[Job]) -> None:
     """Have the dependents of the steps among these jobs examined after the handler."""
-    tx.staged.finished_steps += [job.number for job in jobs if job.graph_flags and job.level == 2]
+    tx.staged.finished_steps += [job.number for job in jobs if job.graph_flags and job.level > 1]
 
 
 def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
@@ -129,6 +130,13 @@ def _count_own(tx: Transaction, queue: Queue, ended: Job, change: int) -> None:
         tx.count(queue.id, schema.own_counter(ended.state), change)
 
 
+def _may_proceed(parent: Job) -> bool:
+    """Return whether a node without a job may be able to finish, clean up or release items, now that a child has ended."""
+    if parent.graph_flags & OWNER:
+        return parent.pending <= 1 + MAX_CLEANUP_STEPS
+    return parent.is_jobless and (parent.level > 1 or parent.pending == 1)
+
+
 class ChangeBuffer(JobGraph):
     """Collects changes to the given jobs, and saves them with a fixed number of statements."""
 
@@ -152,11 +160,7 @@ class ChangeBuffer(JobGraph):
         effects = save_all(tx, self.changes) if self.changes else []
         if self.pending:
             tx.db.run_pairs("set_pending", self.pending)
-            # A root can proceed once only its hold remains. A step may also be able to release more of its items.
-            parents = (self.jobs[number] for number in self.pending)
-            tx.staged.graph_nodes.update(
-                job.number for job in parents if job.is_jobless and (job.level > 1 or job.pending == 1)
-            )
+            tx.staged.graph_nodes.update(number for number in self.pending if _may_proceed(self.jobs[number]))
         if self.held:
             tx.db.run_rows("set_edges_held", [(*edge, int(held)) for edge, held in self.held.items()])
         if self.released:

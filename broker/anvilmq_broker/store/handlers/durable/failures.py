@@ -43,7 +43,8 @@ def failed_calls(tx: Transaction, jobs: Sequence[Job], allowed: list[str] | None
             # A child that this job called is retried only if it made this job fail, which the next round finds out.
             tree = subtrees.load(tx, [job])
             chosen = {job.number: job}
-            for node in tree.jobs[1:]:
+            # A graph has its own rules for which of its steps to retry.
+            for node in () if job.graph_flags else tree.jobs[1:]:
                 if tree.parents[node.number] in chosen and not node.called and _is_retryable(node, allowed):
                     chosen[node.number] = node
             callers += [node.number for node in chosen.values() if node.durable]

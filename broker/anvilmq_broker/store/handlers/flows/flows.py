@@ -1,9 +1,10 @@
-"""Validates, creates and loads flows."""
+"""Creates and loads flows."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -12,22 +13,22 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import costs, rejections
 from anvilmq_broker.domain.errors import Constraint, Rejection
 from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.flows.composition import Composer
 from anvilmq_broker.domain.jobs import creation
 from anvilmq_broker.domain.jobs.job import Job, Origin
-from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, NewNode
 from anvilmq_broker.domain.messages.long_calls import BulkAccepted, BulkFinished
-from anvilmq_broker.domain.queues import receipt
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.deferred_work import InsertFlows, reserved_names
+from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.graphs import creation as graph_creation
 from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.rows import template_rows
 from anvilmq_broker.store.transaction import Transaction
 
 Nodes = Sequence[NewNode]
-Key = tuple[str, str, str]
 
 NODES_PER_TASK: Final = 1_000
 _decode_flows: Final = msgspec.msgpack.Decoder(list[list[NewNode]]).decode
@@ -43,15 +44,30 @@ def add(tx: Transaction, group: list[AddFlows]) -> list[Applied]:
 
 
 def _add_one(tx: Transaction, writer: JobWriter, command: AddFlows) -> Applied:
-    validator = Validator(tx, writer)
-    for index, nodes in enumerate(command.flows):
-        rejection = flow.check_size(nodes, tx.limits) or validator.check(nodes, "root")
-        if rejection is not None:
-            return Applied(rejection if rejection is protocol.BLOCKED else replace(rejection, index=index), [])
+    validator, templates, prepared = (
+        new_nodes.Validator(tx, writer),
+        composer(tx, command.allowed),
+        list[list[NewNode]](),
+    )
+    for index, given in enumerate(command.flows):
+        nodes = flow.check_size(given, tx.limits) or (templates.prepare(given) if given[0].step else given)
+        if not isinstance(nodes, Rejection):
+            if not given[0].job.queue:
+                writer.prefetch_receipts([nodes[0].job])
+            nodes = validator.check(nodes, "root") or nodes
+        if isinstance(nodes, Rejection):
+            return Applied(nodes if nodes is protocol.BLOCKED else replace(nodes, index=index), [])
+        prepared.append(nodes)
+    command = AddFlows(prepared)
     if costs.needs_deferral(command):
         return _accept(tx, command)
     effects: list[Effect] = []
     return Applied(AddedFlows(_create_all(tx, writer, command.flows, effects)), effects)
+
+
+def composer(tx: Transaction, allowed: list[str] | None) -> Composer:
+    """Return the checker of the templates that a caller's flows run as steps."""
+    return Composer(partial(template_rows.find_spec, tx.db), allowed, tx.limits)
 
 
 def _accept(tx: Transaction, command: AddFlows) -> Applied:
@@ -121,7 +137,7 @@ def _response(results: Sequence[JobRef | Rejection]) -> AddedFlows | Rejection:
 
 def _create_all(tx: Transaction, writer: JobWriter, flows: Sequence[Nodes], effects: list[Effect]) -> list[JobRef]:
     roots = [JobRef(create(tx, writer, nodes, effects), tx.now_ms) for nodes in flows]
-    effects += added_effects([node for nodes in flows for node in nodes])
+    effects += new_nodes.added_effects([node for nodes in flows for node in nodes])
     effects.append(protocol.FlowsAdded(len(flows), sum(map(len, flows))))
     return roots
 
@@ -140,56 +156,6 @@ def create(
     if nodes[0].step is not None:
         return graph_creation.add(tx, writer, nodes, effects, origin)
     return writer.add_tree(nodes, flow.positions(nodes, root), effects, origin)
-
-
-def added_effects(nodes: Nodes, source: str = "api") -> list[Effect]:
-    """Return the effects that count the new jobs per queue."""
-    by_queue = Counter([node.job.queue for node in nodes])
-    return [protocol.Added(queue, count, source=source) for queue, count in by_queue.items()]
-
-
-class Validator:
-    """Checks idempotency keys, custom IDs and queue capacity across all the flows of a command."""
-
-    def __init__(self, tx: Transaction, writer: JobWriter) -> None:
-        self._tx = tx
-        self._writer = writer
-        self._keys: set[Key] = set()
-        self._custom_ids: set[tuple[str, str]] = set()
-        self._queues: Counter[str] = Counter()
-
-    def check(self, nodes: Nodes, field: str) -> Rejection | None:
-        """Return a rejection if the nodes cannot be added. `field` is the request field that contains them."""
-        if self._tx.staged.deferred.conflicts_with(node.job for node in nodes):
-            return protocol.BLOCKED
-        bounded = self._tx.has_size_limit(node.job for node in nodes)
-        for index, node in enumerate(nodes):
-            new = node.job
-            if new.key and (rejection := self._check_key(new)) is not None:
-                return flow.with_node_path(rejection, nodes, index, field)
-            if new.custom_id and (rejection := self._check_custom_id(new)) is not None:
-                return flow.with_node_path(rejection, nodes, index, field)
-            if not bounded:
-                continue
-            if (full := self._writer.check_capacity(new.queue, self._queues[new.queue])) is not None:
-                return full
-            self._queues[new.queue] += 1
-        return None
-
-    def _check_custom_id(self, new: NewJob) -> Rejection | None:
-        if (new.queue, new.custom_id) in self._custom_ids:
-            return rejections.custom_id_in_use(new, None)
-        self._custom_ids.add((new.queue, new.custom_id))
-        match = self._writer.find_custom_id(new)
-        return None if match is None else rejections.custom_id_in_use(new, match.ref)
-
-    def _check_key(self, new: NewJob) -> Rejection | None:
-        key = (new.queue, new.name, new.key)
-        if key in self._keys:
-            return rejections.duplicate_key(new)
-        self._keys.add(key)
-        held = self._writer.find_receipt(new)
-        return receipt.reused(held, new, self._writer.flow_of_holder(held)) if held is not None else None
 
 
 def nodes_of(tx: Transaction, *roots: JobRef) -> list[Job]:

@@ -23,6 +23,7 @@ from anvilmq_broker.domain.messages.templates import (
 )
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.flows import flows, rendering
 from anvilmq_broker.store.protocol import Applied, Effect
@@ -38,6 +39,11 @@ def upsert(tx: Transaction, group: list[UpsertTemplate]) -> list[Applied]:
 def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | Rejection:
     if (rejection := rendering.check(tx, command.spec)) is not None:
         return rejection
+    if isinstance(
+        nodes := flows.composer(tx, command.allowed).prepare(command.spec.nodes, storing=command.name), Rejection
+    ):
+        return nodes
+    command = replace(command, spec=replace(command.spec, nodes=nodes))
     stored = template_rows.find(tx.db, command.name)
     authorize = definition_scopes.check_template if stored else definition_scopes.check_template_users
     if (rejection := authorize(tx.db, command.name, command.allowed)) is not None:
@@ -99,13 +105,15 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
     name = template.DRY_RUN if command.dry_run else ids.encode(tx.now_ms, tx.staged.next_number)
     run_info = template.Run(name, tx.now_ms)
     nodes = rendering.render(tx, stored, command.parameters_json, run_info, command.headers)
+    if not isinstance(nodes, Rejection):
+        nodes = flows.composer(tx, command.allowed).prepare(nodes)
     if isinstance(nodes, Rejection):
         return rendering.to_applied(nodes)
     if key:
         nodes[0] = replace(nodes[0], job=replace(nodes[0].job, key=key, singleton=False, digest=request_digest))
     writer = JobWriter(tx)
     writer.prefetch_receipts([node.job for node in nodes])
-    if (rejection := flows.Validator(tx, writer).check(nodes, "root")) is not None:
+    if (rejection := new_nodes.Validator(tx, writer).check(nodes, "root")) is not None:
         return Applied(rejection, [])
     if command.dry_run:
         return Applied(RanTemplate(None, stored.content_hash, nodes=nodes), [])
@@ -117,7 +125,7 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
         tx.db.run(
             "mark_template_run", tx.get_or_create_queue(root_job.queue).id, root_job.name, key, stored.content_hash
         )
-    effects += flows.added_effects(nodes)
+    effects += new_nodes.added_effects(nodes)
     effects.append(protocol.FlowsAdded(1, len(nodes)))
     return Applied(RanTemplate(JobRef(root, tx.now_ms), stored.content_hash), effects)
 

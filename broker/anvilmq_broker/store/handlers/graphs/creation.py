@@ -1,4 +1,4 @@
-"""Creates the jobs and definitions of a graph."""
+"""Creates the jobs and definitions of graphs."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain.flows import graph
-from anvilmq_broker.domain.jobs.job import HELD, IN_GRAPH, JOBLESS, UNRESOLVED, FlowPosition, Origin
+from anvilmq_broker.domain.flows import flow, graph
+from anvilmq_broker.domain.jobs.job import CLEANUP, HELD, IN_GRAPH, JOBLESS, OWNER, UNRESOLVED, Job, Origin
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
-from anvilmq_broker.domain.messages.graphs import StepKind
+from anvilmq_broker.domain.messages.graphs import Step, StepKind
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import graph_rows
@@ -19,17 +19,43 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def add(
-    tx: Transaction, writer: JobWriter, nodes: Sequence[NewNode], effects: list[Effect], origin: Origin | None
+    tx: Transaction,
+    writer: JobWriter,
+    nodes: Sequence[NewNode],
+    effects: list[Effect],
+    origin: Origin | None,
+    under: Job | None = None,
+    *,
+    as_steps: bool = False,
 ) -> int:
-    """Buffer a compiled graph and return the number of its root. All steps are held until `progress` examines them."""
-    root = JobRef(tx.staged.next_number, tx.now_ms)
-    stored, positions = [nodes[0]], [FlowPosition(root, 1, len(nodes), IN_GRAPH | HELD | JOBLESS)]
-    for number, node in enumerate(nodes[1:], root.number + 1):
-        step = graph.step_of(node)
-        is_job = step.kind is StepKind.JOB
-        stored.append(graph.to_source(node) if is_job else replace(node, job=NewJob(nodes[0].job.queue, node.key)))
-        positions.append(FlowPosition(root, 2, 1, IN_GRAPH | HELD | UNRESOLVED | (0 if is_job else JOBLESS)))
-        if not step.depends_on:
-            tx.staged.graph_nodes.add(number)
-    writer.put_graph(*graph_rows.to_rows(nodes, root.number))
-    return writer.add_tree(stored, positions, effects, origin)
+    """Buffer compiled nodes and return the number of the first. Those of graphs are held until `progress` examines them.
+
+    Args:
+        under: The parent of the top-level nodes, unless the first node is the root of a new flow.
+        as_steps: Whether the top-level nodes are the steps of `under`.
+    """
+    first, stored = tx.staged.next_number, list(nodes)
+    root = JobRef(first, tx.now_ms) if under is None else under.flow or under.ref
+    positions = flow.positions(nodes, root, 0 if under is None else under.level or 1)
+    for index, node in enumerate(nodes):
+        if (step := node.step) is None:
+            continue
+        flags = _flags(step, is_nested=under is not None)
+        positions[index] = replace(positions[index], children=positions[index].children + 1, graph_flags=flags)
+        if step.kind is StepKind.JOB:
+            stored[index] = graph.to_source(node)
+        elif step.kind is not StepKind.ROOT:
+            queue = nodes[node.parent].job.queue if node.parent >= 0 else node.job.queue
+            name = node.job.name if step.kind is StepKind.TEMPLATE else node.key
+            stored[index] = replace(node, job=NewJob(under.queue if under and as_steps else queue, name))
+        if flags & UNRESOLVED and not step.depends_on and not step.in_loop and not step.cleanup:
+            tx.staged.graph_nodes.add(first + index)
+    writer.put_graph(*graph_rows.to_rows(nodes, first, root.number, under.number if under and as_steps else 0))
+    return writer.add_tree(stored, positions, effects, origin, under.ref if under else None)
+
+
+def _flags(step: Step, *, is_nested: bool) -> int:
+    flags = IN_GRAPH | HELD | (0 if step.kind is StepKind.JOB else JOBLESS) | (CLEANUP if step.cleanup else 0)
+    if step.kind is StepKind.ROOT and not (is_nested or step.timeout_ms or step.cleanup_steps):
+        return flags
+    return flags | UNRESOLVED | (OWNER if step.kind in (StepKind.ROOT, StepKind.TEMPLATE) else 0)

@@ -8,13 +8,14 @@ from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import step_rules
 from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.checkpoints import SendSignal, SentSignal
 from anvilmq_broker.domain.messages.graphs import StepKind
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.store.handlers.common import saving, subtrees
 from anvilmq_broker.store.handlers.durable import signals
 from anvilmq_broker.store.protocol import Applied
-from anvilmq_broker.store.rows import graph_rows
+from anvilmq_broker.store.rows import approval_rows, graph_rows
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -25,15 +26,27 @@ def send_signal(tx: Transaction, command: SendSignal) -> Applied:
         return Applied(rejections.job_not_found(command.ref), [])
     if not job.is_jobless:
         return signals.send_to(tx, job, command)
-    step = _find_step(tx, job, command.name)
+    step = find_step(tx, job, command.name)
     if isinstance(step, Rejection):
         return _send_to_handlers(tx, job, command) or Applied(step, [])
     if command.message_id:
         message = f"message_id: the step {command.name!r} waits for a signal; send a signal instead of a message"
         return Applied(Rejection("INVALID_FIELD", message, "message_id"), [])
+    return approve(tx, step, command)
+
+
+def approve(tx: Transaction, step: Job, command: SendSignal) -> Applied:
+    """Send a step its signal, and record who sent it."""
+    # A graph that a handler called can belong to another queue than the job that the request names.
+    if (rejection := queue_scope.check([step], command.allowed)) is not None:
+        return Applied(rejection, [])
     # The signal is stored in any case, so that a step that starts later finds it, and a repeated request is recognized.
     applied = signals.send_to(tx, step, command)
-    if not isinstance(applied.outcome, SentSignal) or step.terminal or not step.started_at_ms:
+    if not isinstance(applied.outcome, SentSignal) or step.terminal:
+        return applied
+    if not applied.outcome.existing:
+        approval_rows.put_decision(tx.db, step.number, Decision(True, command.token_name, tx.now_ms))
+    if not step.started_at_ms:
         return applied
     # Completing the step here, rather than in a later wave, keeps its timeout from overtaking an accepted signal.
     change = step_rules.complete(tx.load_many([step.number])[0], command.value, tx.now_ms, command.content_type)
@@ -57,11 +70,18 @@ def _send_to_handlers(tx: Transaction, target: Job, command: SendSignal) -> Appl
     return Applied(result, []) if isinstance(result, Rejection) else result
 
 
-def _find_step(tx: Transaction, target: Job, name: str) -> Job | Rejection:
+def find_step(tx: Transaction, target: Job, name: str) -> Job | Rejection:
+    """Return the signal step with this name. `target` is the flow's root or the step itself."""
     assert target.flow is not None
-    for number, info in tx.db.run("graph_step_named", target.flow.number, name):
-        is_addressed = target.level == 1 or target.number == number
-        if is_addressed and graph_rows.decode_info(info).kind is StepKind.SIGNAL and (steps := tx.load_many([number])):
-            return steps[0]
+    rows = tx.db.run("graph_step_named", target.flow.number, name)
+    named = {number: owner for number, info, owner in rows if graph_rows.decode_info(info).kind is StepKind.SIGNAL}
+    steps = tx.load_many([number for number, owner in named.items() if target.number in (number, owner)])
+    if named and not steps:
+        steps = [node for node in subtrees.descendants(tx, target) if node.number in named]
+        # One signal must never approve several steps, such as one for each item of a loop.
+        if len(steps) > 1:
+            return rejections.ambiguous_signal(name, next((step for step in steps if not step.terminal), steps[0]))
+    if steps:
+        return steps[0]
     infos = graph_rows.infos(tx.db, target.flow.number).values()
     return rejections.no_signal_step(target, name, [key for key, info in infos if info.kind is StepKind.SIGNAL])

@@ -1,4 +1,4 @@
-"""Starts, skips or finishes a set of graph nodes whose dependencies have finished, with a fixed number of reads."""
+"""Starts, skips or finishes a set of graph nodes whose dependencies have finished, sharing most of their reads."""
 
 from __future__ import annotations
 
@@ -9,20 +9,18 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain.flows import flow, graph, references, step_rules
+from anvilmq_broker.domain.flows import cleanup, graph, references, step_rules
 from anvilmq_broker.domain.flows.references import Source
 from anvilmq_broker.domain.flows.step_rules import Outcome
 from anvilmq_broker.domain.flows.substitution import SubstitutionError
 from anvilmq_broker.domain.jobs import lifecycle
-from anvilmq_broker.domain.jobs.job import HELD, IN_GRAPH, UNRESOLVED, Change, FlowPosition, Job
+from anvilmq_broker.domain.jobs.job import CLEANING, OWNER, UNRESOLVED, Change, Job
 from anvilmq_broker.domain.messages.flows import NewNode
-from anvilmq_broker.domain.messages.graphs import StepKind
+from anvilmq_broker.domain.messages.graphs import Step, StepKind
 from anvilmq_broker.domain.queues.limits import MAX_RESULT_BYTES
-from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
-from anvilmq_broker.store.handlers.common import saving
+from anvilmq_broker.store.handlers.common import saving, subtrees
+from anvilmq_broker.store.handlers.graphs import expansion, outcomes
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import checkpoint_rows, graph_rows
 from anvilmq_broker.store.rows.graph_rows import BYTES_PER_UNIT
@@ -30,7 +28,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 _MIN_UNITS: Final = 100
 """The least budget that a wave gets for results and items, even if loading its nodes used up the budget."""
-_NEW_ITEMS_PER_UNIT: Final = 4
+_OWNERS: Final = (StepKind.ROOT, StepKind.TEMPLATE)
 
 Sources = Mapping[str, Source]
 
@@ -61,16 +59,25 @@ class Wave:
         self._definitions = graph_rows.definitions(tx.db, numbers)
         steps = {number: graph.step_of(node) for number, node in self._definitions.items()}
         dependents = [number for number in numbers if steps[number].depends_on]
-        roots = [number for number in numbers if steps[number].kind is StepKind.ROOT]
-        loops = [number for number in numbers if steps[number].kind is StepKind.FOR_EACH]
-        step_rows = tx.db.run_each("step_outcomes", roots) if roots else []
-        item_rows = tx.db.run_each("item_outcomes", loops) if loops else []
+        # An owner has nothing to do until only its clean-up steps remain.
+        owners = [
+            number
+            for number, job in self._jobs.items()
+            if steps[number].kind in _OWNERS
+            and (job.graph_flags & UNRESOLVED or job.pending <= 1 + steps[number].cleanup_steps)
+        ]
+        step_rows = tx.db.run_each("step_outcomes", owners) if owners else []
+        loops = [job for job in self._jobs.values() if steps[job.number].kind is StepKind.FOR_EACH]
+        # A running loop is examined whenever an item finishes, so it reads only the items that it can act on.
+        running = {job.number for job in loops if job.started_at_ms and job.pending > 1}
+        others = [job.number for job in loops if job.number not in running]
+        item_rows = tx.db.run_each("item_outcomes", others) if others else []
+        self._progress = {number: self._load_progress(number, steps[number]) for number in running}
         self._dependencies = graph_rows.outcomes(
             tx.db.run_each("dependency_outcomes", dependents) if dependents else []
         )
         self._children = graph_rows.outcomes([*step_rows, *item_rows])
         self._followed = {number for _, number, *_, completed_dependent in step_rows if completed_dependent}
-        self._held = {number for _, number, _, _, state, *_, held in item_rows if held and state < State.COMPLETED}
         signalled = [
             number for number in numbers if steps[number].kind is StepKind.SIGNAL and self._jobs[number].durable
         ]
@@ -78,37 +85,53 @@ class Wave:
         self._changes: list[Change] = []
         self._payloads: list[Row] = []
         self._effects: list[Effect] = []
+        self._expander = expansion.Expander(tx, self._effects)
 
     def run(self) -> list[Effect]:
         """Process the nodes and return the effects."""
         tx = self._tx
         tasks = self._affordable([task for job in self._jobs.values() if (task := self._plan(job))])
         self._jobs |= {job.number: job for job in tx.load_many([number for task in tasks for number in task.jobs])}
-        results = self._load_results({outcome.number for task in tasks for outcome in task.inputs})
+        results = outcomes.results(tx, {outcome.number for task in tasks for outcome in task.inputs})
         self._spent = 0
         for task in tasks:
             if self._is_exhausted(task.job):
                 continue
             try:
                 task.act({outcome.name: results[outcome.number] for outcome in task.inputs})
+            except expansion.Blocked:
+                self._spent = self._units
+                tx.staged.graph_nodes.add(task.job.number)
             except SubstitutionError as error:
                 self._changes.append(step_rules.fail(task.job, str(error), tx.now_ms))
         tx.staged.graph_work += self._spent
         if self._payloads:
             tx.db.run_rows("set_payloads", self._payloads)
-        self._cancel_abandoned_items()
+        self._cancel_abandoned()
         changes = saving.ChangeBuffer(tx, [change.before for change in self._changes])
         for change in self._changes:
             changes.apply(change)
         return self._effects + changes.write()
 
-    def _cancel_abandoned_items(self) -> None:
-        """Cancel the items that a retry reset, if their step was then skipped or failed without releasing them."""
-        ended = [change.job.number for change in self._changes if change.ended]
-        abandoned = [item.number for step in ended for item in self._children[step] if item.number in self._held]
-        cancelled = (
-            lifecycle.cancel(job, "its step did not run", self._tx.now_ms) for job in self._tx.load_many(abandoned)
-        )
+    def _load_progress(self, loop: int, step: Step) -> tuple[int, dict[int, str]]:
+        """Return a loop's number of failures if that exceeds its limit, or else 0, and the items to skip or release."""
+        db = self._tx.db
+        failures = 0 if step.max_failures is None else db.scalar("count_failed_items", loop)
+        if failures > (step.max_failures or 0):
+            return failures, dict(db.run("unstarted_items", loop))
+        free = step.parallelism - db.scalar("count_released_items", loop) if step.parallelism else self._units + 1
+        rows = db.run("held_items", loop, min(free, self._units + 1)) if free > 0 else []
+        return 0, dict(rows)
+
+    def _cancel_abandoned(self) -> None:
+        """Cancel the nodes that a retry reset, if their parent was then skipped or failed without releasing them."""
+        ended = [change.before for change in self._changes if change.ended and change.before.pending > 1]
+        abandoned = {
+            job.number: job for parent in ended for job in subtrees.descendants(self._tx, parent) if job.is_held
+        }
+        # Their own changes in this wave must not revive them.
+        self._changes = [change for change in self._changes if change.job.number not in abandoned]
+        cancelled = (lifecycle.cancel(job, "its step did not run", self._tx.now_ms) for job in abandoned.values())
         self._changes += filter(None, cancelled)
 
     def _affordable(self, tasks: list[Task]) -> list[Task]:
@@ -129,17 +152,16 @@ class Wave:
             self._tx.staged.graph_nodes.add(job.number)
         return self._spent >= self._units
 
-    def _load_results(self, numbers: set[int]) -> dict[int, Source]:
-        rows = self._tx.db.run_each("get_results", sorted(numbers)) if numbers else []
-        stored = {number: Source(data, content_type or "") for number, data, content_type in rows}
-        return {number: stored.get(number) or Source(b"") for number in numbers}
-
     def _plan(self, job: Job) -> Task | None:
         node, now = self._definitions[job.number], self._tx.now_ms
         step, dependencies = graph.step_of(node), self._dependencies[job.number]
-        if step.kind is StepKind.ROOT:
-            return self._plan_root(job) if job.pending == 1 else None
-        uses = set(step.uses)
+        if step.kind in _OWNERS and not job.graph_flags & UNRESOLVED:
+            return self._plan_owner(job, step)
+        if job.is_stopping:
+            return Task(job, lambda _: self._open(job, node, b"")) if job.graph_flags & OWNER else self._plan_stop(job)
+        if step.in_loop:
+            return Task(job, lambda _: self._open_item(job, node)) if job.started_at_ms else None
+        uses = {*step.uses, *step.reads}
         inputs = [outcome for outcome in dependencies if outcome.completed and outcome.name in uses]
         if not (job.is_jobless and job.started_at_ms):
             change = step_rules.skip_for_dependencies(job, step, dependencies, now)
@@ -150,47 +172,113 @@ class Wave:
             return None
         return self._plan_items(job, node, inputs)
 
-    def _plan_root(self, job: Job) -> Task:
-        steps = self._children[job.number]
-        if failed := step_rules.root_causes(steps):
+    def _plan_owner(self, job: Job, step: Step) -> Task | None:
+        children = self._children[job.number]
+        if job.pending > 1:
+            if (
+                job.graph_flags & CLEANING
+                or not children
+                or any(one.unfinished and not one.cleanup for one in children)
+            ):
+                return None
+            return Task(job, lambda _: self._begin_cleanup(job, step))
+        if job.is_stopping or cleanup.failed_cleanups(job, children):
+            return self._plan_stop(job)
+        if failed := step_rules.root_causes(children):
             return Task(job, lambda _: self._fail_by(job, "step", failed), jobs=[failed[0].number])
+        if step.is_tree:
+            return Task(job, lambda sources: self._complete(job, *sources[children[0].name].stored), children)
         last = step_rules.select_results(
-            [step for step in steps if step.completed and step.number not in self._followed]
+            [one for one in children if one.completed and not one.cleanup and one.number not in self._followed]
         )
         return Task(job, lambda sources: self._complete(job, step_rules.root_result(sources)), last)
 
-    def _plan_items(self, job: Job, node: NewNode, inputs: list[Outcome]) -> Task | None:
-        items = sorted(self._children[job.number], key=lambda item: int(item.name))
-        unfinished = [item for item in items if item.state is not None and item.state < State.COMPLETED]
-        if not unfinished:
-            failed = [item for item in items if not item.completed]
-            fits = not failed and step_rules.array_bytes(items) <= MAX_RESULT_BYTES
-            # Step names cannot contain a dot, so these names are distinct from those of the inputs.
-            results = [item._replace(name=f".{item.name}") for item in items] if fits else []
-            finish = partial(self._finish_items, job, node, items)
-            return Task(job, finish, [*inputs, *results], [item.number for item in failed[:1]])
-        held = [item for item in unfinished if item.number in self._held]
-        limit = graph.step_of(node).parallelism or len(unfinished)
-        if not (due := held[: max(0, limit - len(unfinished) + len(held))]):
+    def _plan_stop(self, job: Job) -> Task | None:
+        """Finish a node that is stopping or whose clean-up failed, once its children have finished."""
+        children, now = self._children[job.number], self._tx.now_ms
+        if job.pending > 1:
             return None
-        if len(due) > self._units:
-            self._tx.staged.graph_nodes.add(job.number)
-        due = due[: self._units]
-        return Task(job, partial(self._release_items, job, node, due), inputs, [item.number for item in due])
+        if not (broken := cleanup.failed_cleanups(job, children)):
+            return Task(job, lambda _: self._changes.append(cleanup.finish_stopped(job, now)))
+        failed = cleanup.failures(job, children)
 
-    def _start(self, job: Job, node: NewNode, sources: Sources) -> None:
+        def fail(_: Sources) -> None:
+            error = cleanup.outcome(job, failed, self._jobs.get(failed[0].number) if failed else None)[1]
+            cause = self._jobs.get(broken[0].number)
+            problem = step_rules.describe_failures("clean-up step" if broken[0].cleanup else "step", broken, cause)
+            self._changes.append(cleanup.fail(job, [error, problem], now, cause.ref if cause else None))
+
+        return Task(job, fail, jobs=[outcome.number for outcome in (broken[0], *failed[:1])])
+
+    def _plan_items(self, job: Job, node: NewNode, inputs: list[Outcome]) -> Task | None:
+        if job.number in self._progress:
+            failures, due = self._progress[job.number]
+            if failures:
+                return Task(job, lambda _: self._skip_items(list(due), failures), jobs=list(due))
+            if len(due) > self._units:
+                self._tx.staged.graph_nodes.add(job.number)
+            due = dict(list(due.items())[: self._units])
+            return Task(job, partial(self._release_items, job, node, due), inputs, list(due)) if due else None
+        step, items = graph.step_of(node), sorted(self._children[job.number], key=lambda item: int(item.name))
+        failed, completed = step_rules.failed_items(items), [item for item in items if item.completed]
+        fits = len(failed) <= (step.max_failures or 0) and step_rules.array_bytes(completed) <= MAX_RESULT_BYTES
+        # Step names cannot contain a dot, so these names are distinct from those of the inputs.
+        results = [item._replace(name=f".{item.name}") for item in completed] if fits else []
+        finish = partial(self._finish_items, job, node, items)
+        return Task(job, finish, [*inputs, *results], [item.number for item in failed[:1]])
+
+    def _with_outcomes(self, job: Job, step: Step, results: Sources) -> Sources:
+        if not step.reads:
+            return results
+        sources, cost = outcomes.load(self._tx, job, step, self._dependencies[job.number])
+        self._spent += cost
+        return {**results, **sources}
+
+    def _start(self, job: Job, node: NewNode, results: Sources) -> None:
         step, now = graph.step_of(node), self._tx.now_ms
-        is_approval = step.kind is StepKind.SIGNAL
+        is_approval, sources = step.kind is StepKind.SIGNAL, self._with_outcomes(job, step, results)
         if step.when and (skip := step_rules.skip_for_condition(job, step.when, sources, now, is_approval=is_approval)):
             self._changes.append(skip)
         elif step.kind is StepKind.JOB:
             self._release(job, node.job.data if references.in_payload(node.job) else None, sources)
         elif is_approval:
             self._await_signal(job, step.timeout_ms)
+        elif step.kind in _OWNERS:
+            self._open(job, node, references.resolve(node.job.data, sources, self._tx.limits.max_payload_bytes))
         else:
-            created = self._create_items(job, node, step_rules.items_of(step, sources))
-            self._changes.append(step_rules.start(job, now, new_items=created))
+            values, existing = (
+                step_rules.items_of(step, sources),
+                {int(item.name) for item in self._children[job.number]},
+            )
+            if missing := {index: value for index, value in enumerate(values) if index not in existing}:
+                self._spent += self._expander.add_items(job, node, missing)
+            self._set_payload(job, msgspec.json.encode(values))
+            self._changes.append(step_rules.start(job, now, new_items=len(missing)))
             self._tx.staged.graph_nodes.add(job.number)
+
+    def _open_item(self, job: Job, node: NewNode) -> None:
+        ((_, parameters),) = self._tx.db.run_each("get_payloads", [job.number])
+        self._open(job, replace(node, job=replace(node.job, data=parameters)), parameters)
+
+    def _open(self, job: Job, node: NewNode, parameters: bytes) -> None:
+        """Let an owner's children proceed. A template is expanded, unless a retry has kept its children."""
+        step, children, created = graph.step_of(node), self._children[job.number], 0
+        if not children and not job.is_stopping:
+            step, created, cost = self._expander.add_template(job, node, parameters)
+            self._set_payload(job, parameters)
+            self._spent += cost
+        self._changes.append(step_rules.start(job, self._tx.now_ms, new_items=created, timeout_ms=step.timeout_ms))
+        self._tx.staged.graph_nodes.update(
+            () if created else [job.number], (one.number for one in children if one.unfinished)
+        )
+
+    def _begin_cleanup(self, job: Job, step: Step) -> None:
+        self._changes.append(cleanup.begin(job, step.cleanup_limit_ms, self._tx.now_ms))
+        self._tx.staged.graph_nodes.update(child.number for child in self._children[job.number] if child.cleanup)
+
+    def _skip_items(self, numbers: list[int], failures: int) -> None:
+        items = (self._jobs[number] for number in numbers)
+        self._changes += (step_rules.skip_item(item, failures, self._tx.now_ms) for item in items)
 
     def _await_signal(self, job: Job, timeout_ms: int) -> None:
         now = self._tx.now_ms
@@ -212,55 +300,40 @@ class Wave:
         self._tx.staged.bytes += len(payload)
         self._spent += len(payload) // BYTES_PER_UNIT
 
-    def _create_items(self, job: Job, node: NewNode, values: list[msgspec.Raw]) -> int:
-        """Create a held job for each item that has none. Its payload is the item until it is released."""
-        tx, existing = self._tx, {int(item.name) for item in self._children[job.number]}
-        if not (count := len(values) - len(existing)):
-            return 0
-        assert job.flow is not None
-        ((node_count, _),) = tx.db.run("flow_size", job.flow.number)
-        writer = JobWriter(tx)
-        rejection = flow.check_growth(node_count - 1 + count, job.level + 1, tx.limits)
-        if (rejection := rejection or writer.check_capacity(node.job.queue, count - 1)) is not None:
-            raise SubstitutionError(f"cannot add {count} items: {rejection.message}")
-        items = [
-            NewNode(replace(node.job, data=bytes(value)), key=str(index))
-            for index, value in enumerate(values)
-            if index not in existing
-        ]
-        position = FlowPosition(job.flow, job.level + 1, 1, IN_GRAPH | HELD | UNRESOLVED)
-        writer.add_tree(items, [position] * count, self._effects, job.origin, job.ref)
-        writer.flush()
-        self._effects += [protocol.Added(node.job.queue, count), protocol.FlowsAdded(merged_nodes=count)]
-        self._spent += count // _NEW_ITEMS_PER_UNIT + sum(map(len, values)) // BYTES_PER_UNIT
-        return count
-
-    def _release_items(self, job: Job, node: NewNode, due: list[Outcome], sources: Sources) -> None:
-        values: list[msgspec.Raw] = []
-        for item in due:
+    def _release_items(self, job: Job, node: NewNode, due: Mapping[int, str], results: Sources) -> None:
+        step, values = graph.step_of(node), list[msgspec.Raw]()
+        sources: Sources | None = None
+        for number, key in due.items():
             if self._is_exhausted(job):
                 return
-            item_job = self._jobs[item.number]
+            item_job, payload = self._jobs[number], node.job.data
             try:
-                if references.in_payload(node.job):
-                    values = values or step_rules.items_of(graph.step_of(node), sources)
-                    self._release(item_job, node.job.data, {**sources, "": Source(bytes(values[int(item.name)]))})
-                else:
-                    if item_job.graph_flags & UNRESOLVED:
-                        self._set_payload(item_job, node.job.data)
-                    self._release(item_job, None, sources)
+                if references.in_payload(node.job) and item_job.graph_flags & UNRESOLVED:
+                    sources = sources or self._with_outcomes(job, step, results)
+                    values = values or step_rules.items_of(step, sources)
+                    with_item = {**sources, "": Source(bytes(values[int(key)]))}
+                    payload = references.resolve(payload, with_item, self._tx.limits.max_payload_bytes)
             except SubstitutionError as error:
                 # Failing the step instead would leave its other items waiting forever.
                 self._changes.append(step_rules.fail(item_job, str(error), self._tx.now_ms))
+                continue
+            if item_job.graph_flags & UNRESOLVED:
+                self._set_payload(item_job, payload)
+            if item_job.is_jobless:
+                self._changes.append(step_rules.admit(item_job, self._tx.now_ms))
+                self._tx.staged.graph_nodes.add(item_job.number)
+            else:
+                self._release(item_job, None, {})
 
     def _finish_items(self, job: Job, node: NewNode, items: list[Outcome], sources: Sources) -> None:
-        present = {item.name for item in items}
-        expected = map(str, range(len(step_rules.items_of(graph.step_of(node), sources))))
-        removed = [Outcome(0, name) for name in expected if name not in present]
-        if failed := [item for item in items if not item.completed] + removed:
-            self._fail_by(job, "item", failed)
+        step, present = graph.step_of(node), {item.name for item in items}
+        expected = map(str, range(len(step_rules.items_of(step, self._with_outcomes(job, step, sources)))))
+        failed = step_rules.failed_items(items) + [Outcome(0, name) for name in expected if name not in present]
+        skipped = [item for item in items if item.reason in step_rules.SKIPPED]
+        if skipped or len(failed) > (step.max_failures or 0):
+            self._fail_by(job, "item", failed or skipped)
         else:
-            self._complete(job, *step_rules.array_result(items, sources))
+            self._complete(job, *step_rules.array_result([item for item in items if item.completed], sources))
 
     def _complete(self, job: Job, result: bytes, content_type: str = "") -> None:
         self._tx.staged.bytes += len(result)

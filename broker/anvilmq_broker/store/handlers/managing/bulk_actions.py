@@ -70,6 +70,12 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
     if (first := next((job for job in trees.tops if job.graph_flags), None)) is not None:
         # A graph gets a batch of its own, because retrying one step can reset all of them.
         return _retry(tx, command, selection.before(first.number))
+    # Retrying a caller retries the graph that made it fail, by the rules for graphs.
+    in_graphs = set[int]()
+    for job in trees.jobs:
+        if job.graph_flags or trees.parents.get(job.number) in in_graphs:
+            in_graphs.add(job.number)
+    jobs = [job for job in jobs if job.number not in in_graphs]
     conflicts = retries.key_conflicts(tx, jobs)
     if BLOCKED in conflicts.values():
         return Applied(BLOCKED, [])

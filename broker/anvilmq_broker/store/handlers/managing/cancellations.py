@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain.flows import cleanup, graph
 from anvilmq_broker.domain.jobs import lifecycle
-from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.jobs.job import CLEANING, CLEANUP, Job
+from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import CancelFlow, CancelledFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, CancelledJob
@@ -16,6 +18,7 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.common import saving, subtrees
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.rows import approval_rows, graph_rows
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -27,7 +30,9 @@ def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
     descendants = subtrees.descendants(tx, job) if command.cascade or (job.is_held and job.is_jobless) else []
     if (rejection := queue_scope.check(descendants, command.allowed)) is not None:
         return Applied(rejection, [])
-    _, _, effects = cancel_all(tx, [job, *descendants], command.reason, force=command.force)
+    if job.is_jobless and not job.terminal:
+        approval_rows.put_decision(tx.db, job.number, Decision(False, command.token_name, tx.now_ms))
+    _, _, effects = cancel_all(tx, [job, *descendants], command.reason, force=command.force, target=job.number)
     after = tx.load(command.ref) if effects else job
     assert after is not None
     return Applied(CancelledJob(after.state, not after.terminal, job.terminal), effects)
@@ -40,20 +45,34 @@ def cancel_all(
     causes: Mapping[int, JobRef] | None = None,
     *,
     force: bool = False,
+    target: int = 0,
+    timed_out: bool = False,
 ) -> tuple[int, int, list[Effect]]:
     """Cancel jobs in order. Parents must come first, so that they do not react to their children's cancellation.
 
-    `causes` maps the number of each job to the run that replaces it. With `force`, no handler compensates.
+    Args:
+        causes: Maps the number of each job to the run that replaces it.
+        force: Whether to cancel clean-up steps too, and let no handler compensate.
+        target: The job that the request names. It is cancelled even if it is a clean-up step.
+        timed_out: Whether the target is a graph that has passed its deadline, and therefore fails.
 
     Returns:
-        The number of cancelled jobs, the number of jobs that were asked to stop or to compensate, and the effects.
+        The number of cancelled jobs, the number of jobs that were asked to stop or to clean up, and the effects.
     """
     changes = saving.ChangeBuffer(tx, jobs)
     cancelled, signalled, interrupts = 0, 0, list[Effect]()
-    for job in jobs:
+    spared, waiting = (set[int](), dict[int, int]()) if force else _spare_cleanup(tx, jobs, target)
+    for job in (job for job in jobs if job.number not in spared):
         # Cancelling an earlier node may have changed this one.
         current, caused_by = changes.jobs[job.number], causes[job.number] if causes else None
-        if force:
+        is_late = timed_out and job.number == target
+        if job.number in waiting:
+            change = cleanup.stop(current, reason, waiting[job.number], tx.now_ms, caused_by, timed_out=is_late)
+            signalled += change is None
+            tx.staged.graph_nodes.add(job.number)
+        elif is_late:
+            change = cleanup.exceed_deadline(current, tx.now_ms)
+        elif force:
             change = lifecycle.cancel(current, reason, tx.now_ms, caused_by)
         else:
             change = lifecycle.cancel_gracefully(current, reason, tx.context, caused_by)
@@ -66,6 +85,33 @@ def cancel_all(
             cause = InterruptCause.CANCEL_REQUESTED
             interrupts.append(protocol.Interrupted(job.number, job.created_ms, job.token, cause, reason))
     return cancelled, signalled, changes.write() + interrupts
+
+
+def _spare_cleanup(tx: Transaction, jobs: Sequence[Job], target: int) -> tuple[set[int], dict[int, int]]:
+    """Return the jobs that belong to clean-up, and the time limit of each node that must wait for them."""
+    if not any(job.graph_flags & CLEANUP and not job.terminal for job in jobs):
+        return set(), {}
+    edges = tx.db.run_each("ancestor_edges", [job.number for job in jobs if job.level > 1])
+    spared, waiting = cleanup.spare(jobs, {child: parent for parent, child, *_ in edges}, target)
+    definitions = graph_rows.definitions(tx.db, sorted(waiting)) if waiting else {}
+    return spared, {number: graph.step_of(node).cleanup_limit_ms for number, node in definitions.items()}
+
+
+def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
+    """Apply whichever time limit of a graph has passed (rule 9.11)."""
+    job = tx.load(ref)
+    if job is None or job.terminal or not lifecycle.has_expired(job.starts, job.expires_at_ms, tx.now_ms):
+        return []
+    nodes = subtrees.descendants(tx, job)
+    if job.graph_flags & CLEANING:
+        effects = saving.save(tx, cleanup.fail(job, [job.finish_message, cleanup.CLEANUP_TIMED_OUT], tx.now_ms))
+        return effects + cancel_all(tx, nodes, cleanup.CLEANUP_TIMED_OUT, force=True)[2]
+    if not job.is_stopping:
+        return cancel_all(tx, [job, *nodes], cleanup.DEADLINE_EXCEEDED, target=job.number, timed_out=True)[2]
+    # Clean-up no longer waits for the steps that have ignored their cancellation.
+    tx.staged.graph_nodes.update(node.number for node in nodes if node.graph_flags & CLEANUP)
+    step = graph.step_of(graph_rows.definitions(tx.db, [job.number])[job.number])
+    return saving.save(tx, cleanup.begin(job, step.cleanup_limit_ms, tx.now_ms))
 
 
 def cancel_flow(tx: Transaction, command: CancelFlow) -> Applied:

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import step_rules
-from anvilmq_broker.domain.jobs.job import UNRESOLVED, Gate, Job
+from anvilmq_broker.domain.jobs.job import CLEANING, CLEANUP, UNRESOLVED, Gate, Job
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.graphs import StepKind
+from anvilmq_broker.domain.messages.graphs import StepInfo, StepKind
 from anvilmq_broker.domain.queues import queue_scope
-from anvilmq_broker.domain.state import State
+from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.rows import graph_rows
 from anvilmq_broker.store.transaction import Transaction
@@ -36,90 +36,138 @@ class Reset(NamedTuple):
 
 
 class StoredGraph:
-    """The jobs and steps of one graph."""
+    """The jobs and steps of one flow, which can contain several graphs."""
 
     def __init__(self, tx: Transaction, root: JobRef, nodes: Sequence[Job] | None = None) -> None:
-        self._root = root
         self.jobs = {job.number: job for job in (flows.nodes_of(tx, root) if nodes is None else nodes)}
-        self._steps = {number: step for number, step in graph_rows.infos(tx.db, root.number).items() if step[0]}
         self._parents = {child: parent for child, parent, _ in tx.db.run("flow_edges", root.number)}
         self._children: defaultdict[int, list[int]] = defaultdict(list)
         for child, parent in self._parents.items():
             self._children[parent].append(child)
-        numbers = {name: number for number, (name, _) in self._steps.items()}
+        self._infos: dict[int, StepInfo] = {}
+        self._names: dict[int, str] = {}
+        self._steps: defaultdict[int, dict[str, int]] = defaultdict(dict)
+        for number, name, info, owner in tx.db.run("graph_infos", root.number):
+            self._infos[number] = graph_rows.decode_info(info)
+            if name:
+                self._names[number], self._steps[owner][name] = name, number
         self._dependents: defaultdict[int, list[int]] = defaultdict(list)
-        for number, (_, info) in self._steps.items():
-            for name in info.depends_on:
-                self._dependents[numbers[name]].append(number)
+        for steps in self._steps.values():
+            cleanups = [number for number in steps.values() if self._infos[number].cleanup]
+            for number in steps.values():
+                # Running any other step again is a new run of the graph, which must clean up again.
+                self._dependents[number] += () if self._infos[number].cleanup else cleanups
+                for name in self._infos[number].depends_on:
+                    self._dependents[steps[name]].append(number)
 
     def plan(self, targets: Sequence[Job], allowed: list[str] | None, *, restart: bool = False) -> Reset | Rejection:
-        """Plan a retry of finished steps and items. The root stands for every step that counts as failed.
+        """Plan a retry of finished steps and items. A root stands for every step that counts as failed.
 
         Args:
             restart: Whether the targets start from scratch, like the steps downstream of them.
         """
-        queues = [*(job.queue for job in self.jobs.values()), *(info.queue for _, info in self._steps.values())]
+        queues = [*(job.queue for job in self.jobs.values()), *(info.queue for info in self._infos.values())]
         if (
             rejection := queue_scope.check_queues(set(queues), allowed) or self._check_retained(targets[0])
         ) is not None:
             return rejection
-        chosen = {job.number for job in targets if job.number != self._root.number}
-        if len(chosen) < len(targets):
-            chosen |= self._failures()
-        for number in [
-            number for number in chosen if number in self._steps and self.jobs[number].state in _UNSUCCESSFUL
-        ]:
-            chosen.update(job.number for job in self._descendants([number]) if job.state in _UNSUCCESSFUL)
-        steps = {self._step_of(number) for number in chosen}
-        restarted = _reachable(steps, self._dependents) | {
-            number for number in chosen if self._keeps_old_result(number)
-        }
+        roots = {job.number for job in targets if self._kind(job.number) is StepKind.ROOT}
+        named = {job.number for job in targets} - roots
+        chosen = named | {number for job in targets for number in self._failures(job)}
+        # A graph can be stopped, or run out of time, although no step counts as failed.
+        chosen |= {job.number for job in targets if job.finish_reason == FinishReason.CLEANUP_FAILED}
+        chosen |= {job.number for job in targets if job.terminal and (job.cancel_requested or job.timed_out)}
+        chosen |= {skipped for number in named for skipped in self._skipped_siblings(number)}
+        path = {node for number in chosen for node in self._path(number)}
+        if (owner := self._find_cleaning(path)) is not None:
+            return rejections.cleaning_up(owner)
+        restarted = _reachable(path, self._dependents) | {number for number in chosen if self._keeps_old_result(number)}
         if restart:
-            restarted |= steps if targets[0].level == 1 else {job.number for job in targets}
+            restarted |= named | {number for number in path if self._parents.get(number) in roots}
+        # Only its template can recreate the children of a tree's root.
+        restarted |= {self._parents[number] for number in restarted & self.jobs.keys() if self._is_tree_root(number)}
         removed = self._descendants(restarted)
-        reopened = {number for number in (*steps, self._root.number) if self.jobs[number].terminal} if steps else set()
+        reopened = {number for number in path if self.jobs[number].terminal}
         numbers = ((chosen | reopened | restarted) & self.jobs.keys()) - {job.number for job in removed}
         jobs = [job for number in sorted(numbers) if _has_progressed(job := self.jobs[number])]
-        running = [*jobs, *removed, *self._descendants(job.number for job in jobs if job.number in self._steps)]
+        running = [*jobs, *removed, *self._descendants(job.number for job in jobs if job.number in self._names)]
         if (active := next((job for job in running if job.state is State.ACTIVE), None)) is not None:
-            return rejections.step_active(active, self._steps[self._step_of(active.number)][0])
+            return rejections.step_active(active, self._step_name(active.number))
+        # A restart deletes a node's children, which would abandon whatever they have yet to clean up.
+        if (step := next((job for job in removed if job.graph_flags & CLEANUP and not job.terminal), None)) is not None:
+            return rejections.cleaning_up(self.jobs[self._parents[step.number]])
         gates = {job.number: self._gate(job) for job in jobs if job.number in restarted}
         return Reset(jobs, gates, removed)
 
     def _check_retained(self, target: Job) -> Rejection | None:
         """Reject a retry after retention has deleted jobs, because their absence would count as a failure."""
-        root = self.jobs.get(self._root.number)
-        is_whole = root is not None and (root.state is not State.COMPLETED or self._steps.keys() <= self.jobs.keys())
-        is_attached = target.level == 1 or target.number in self._parents
+        path = [self.jobs[number] for number in self._path(target.number)]
+        completed = (job.number for job in path if job.state is State.COMPLETED)
+        is_whole = all(step in self.jobs for number in completed for step in self._steps[number].values())
+        is_attached = path[-1].level == 1 or path[-1].called
         return None if is_whole and is_attached else rejections.graph_incomplete(target)
 
-    def _failures(self) -> set[int]:
-        """Return the steps that count as failed or are about to, and the failed items of steps that are running."""
-        is_cancelled, failures = self.jobs[self._root.number].state is State.CANCELLED, set[int]()
-        for number, (name, info) in self._steps.items():
-            if (job := self.jobs.get(number)) is None:
-                continue
-            # Cancelling the flow is not a failure of its optional steps, so they get to run too.
-            optional = info.optional and not (is_cancelled and job.state is not State.FAILED)
-            state = State.CANCELLED if job.cancel_requested else job.state
-            if step_rules.Outcome(number, name, optional, state, job.finish_reason).counts_as_failed:
-                failures.add(number)
-            elif job.is_jobless and not job.terminal:
-                failures.update(item for item in self._children[number] if self.jobs[item].state in _UNSUCCESSFUL)
-        return failures
+    def _find_cleaning(self, path: set[int]) -> Job | None:
+        """Return a graph that has stopped its steps or is cleaning up after them, if the retry would reset one."""
+        for number in path:
+            parent = self.jobs.get(self._parents.get(number, 0))
+            is_ending = parent and not parent.terminal and (parent.is_stopping or parent.graph_flags & CLEANING)
+            if is_ending and not self.jobs[number].graph_flags & CLEANUP:
+                return parent
+        return None
+
+    def _failures(self, parent: Job) -> Iterator[int]:
+        """Yield the descendants to retry with a node, or inside it if it is still running."""
+        was_stopped = parent.state is State.CANCELLED or parent.timed_out or parent.cancel_requested
+        was_stopped |= parent.finish_reason == FinishReason.DEADLINE_EXCEEDED
+        for job in (
+            self.jobs[number] for number in self._children[parent.number] if parent.state is not State.COMPLETED
+        ):
+            is_failure = job.state in _UNSUCCESSFUL
+            if job.number in self._names:
+                # Stopping the flow is not a failure of its optional steps, so they get to run too.
+                optional = self._infos[job.number].optional and not (was_stopped and job.state is not State.FAILED)
+                state = State.CANCELLED if job.cancel_requested and not job.terminal else job.state
+                is_failure = step_rules.Outcome(job.number, "", optional, state, job.finish_reason).counts_as_failed
+            if is_failure:
+                yield job.number
+            if is_failure if job.terminal else job.is_jobless:
+                yield from self._failures(job)
+
+    def _skipped_siblings(self, number: int) -> list[int]:
+        """Return the items that a loop skipped after too many failures, if this is one of its items."""
+        loop = self._parents.get(number, 0)
+        items = self._children[loop] if self._kind(loop) is StepKind.FOR_EACH else []
+        skipped = [item for item in items if self.jobs[item].finish_reason in step_rules.SKIPPED]
+        return [node for item in skipped for node in (item, *self._failures(self.jobs[item]))]
+
+    def _path(self, number: int) -> list[int]:
+        """Return a node and the ancestors whose outcomes depend on it. A caller decides for itself."""
+        path = [number]
+        while (
+            not self.jobs[path[-1]].called and (parent := self._parents.get(path[-1])) and self.jobs[parent].graph_flags
+        ):
+            path.append(parent)
+        return path
+
+    def _kind(self, number: int) -> StepKind:
+        return self._infos[number].kind if number in self._infos else StepKind.JOB
+
+    def _is_tree_root(self, number: int) -> bool:
+        return number in self._infos and self._kind(number) is StepKind.JOB and bool(self._infos[number].template)
 
     def _gate(self, job: Job) -> Gate:
-        return Gate(*self._steps[job.number][1].gate) if job.number in self._steps else job.gate or Gate()
+        return Gate(*self._infos[job.number].gate) if job.number in self._infos else job.gate or Gate()
 
     def _keeps_old_result(self, number: int) -> bool:
-        """Return whether a node would only repeat its result, from its items or from the steps that its handler saved."""
-        is_loop = number in self._steps and self._steps[number][1].kind is StepKind.FOR_EACH
-        return (is_loop or self.jobs[number].durable) and self.jobs[number].state is State.COMPLETED
+        """Return whether a node would only repeat its result, from its children or from the steps that its handler saved."""
+        has_children = self._kind(number) in (StepKind.FOR_EACH, StepKind.TEMPLATE)
+        return (has_children or self.jobs[number].durable) and self.jobs[number].state is State.COMPLETED
 
-    def _step_of(self, number: int) -> int:
-        while number not in self._steps:
+    def _step_name(self, number: int) -> str:
+        while number not in self._names and number in self._parents:
             number = self._parents[number]
-        return number
+        return self._names.get(number) or self.jobs[number].name
 
     def _descendants(self, numbers: Iterable[int]) -> list[Job]:
         return [self.jobs[number] for number in sorted(_reachable(numbers, self._children))]

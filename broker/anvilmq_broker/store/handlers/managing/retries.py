@@ -11,7 +11,7 @@ from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow, step_rules
 from anvilmq_broker.domain.jobs import lifecycle
-from anvilmq_broker.domain.jobs.job import Gate, Job
+from anvilmq_broker.domain.jobs.job import OWNER, Gate, Job
 from anvilmq_broker.domain.messages.flows import RetriedFlow, RetryFlow
 from anvilmq_broker.domain.messages.jobs import RetriedJob, RetryJob
 from anvilmq_broker.domain.queues import queue_scope
@@ -66,8 +66,9 @@ def _retry_step(tx: Transaction, job: Job, command: RetryJob) -> Applied:
     if not count:
         return Applied(rejections.job_state(job, "flows in which a step failed; retry one of its steps instead"), [])
     effects += progress.advance(tx)
-    (retried,) = tx.load_many([job.number])
-    return Applied(RetriedJob(retried.state, later_steps), effects)
+    # Restarting the root of a nested tree replaces its job.
+    state = next((retried.state for retried in tx.load_many([job.number])), State.WAITING_CHILDREN)
+    return Applied(RetriedJob(state, later_steps), effects)
 
 
 def retry_in_graph(tx: Transaction, reset: Reset | Rejection, **options: bool) -> tuple[int, list[Effect]] | Rejection:
@@ -77,14 +78,19 @@ def retry_in_graph(tx: Transaction, reset: Reset | Rejection, **options: bool) -
     if (rejection := _check_keys(tx, reset.jobs)) is not None:
         return rejection
     effects = removals.delete_all(tx, reset.removed)
+    restarted = (job for job in reset.jobs if job.number in reset.restarted)
+    if owners := [job.number for job in (*restarted, *reset.removed) if job.graph_flags & OWNER]:
+        tx.db.run_each("delete_graph_steps", owners)
     for job in reset.jobs:
         if job.durable and (job.is_jobless or job.number in reset.restarted):
             tx.db.run("delete_checkpoints", job.number)
+    if jobless := [job.number for job in reset.jobs if job.is_jobless]:
+        tx.db.run_each("clear_decisions", jobless)
     # Deleting children changes their parents.
     jobs = tx.load_many([job.number for job in reset.jobs]) if reset.removed else reset.jobs
     jobs = failures.without_handled_calls(tx, jobs, jobs)
     effects += retry_all(tx, jobs[::-1], reset.restarted, None, **options)[1]
-    tx.staged.graph_nodes.update(job.number for job in jobs if job.level <= 2)
+    tx.staged.graph_nodes.update(job.number for job in jobs if job.graph_flags)
     return len(jobs), effects
 
 
@@ -104,8 +110,24 @@ def retry_flow(tx: Transaction, command: RetryFlow) -> Applied:
     rejection = queue_scope.check(nodes, command.allowed) or _check_keys(tx, failed)
     if rejection is not None:
         return Applied(rejection, [])
+    graphs = [job for job in failed if job.called and job.graph_flags]
+    inside = {node.number for job in nodes if job.called and job.graph_flags for node in subtrees.descendants(tx, job)}
+    failed = [job for job in failed if job.number not in inside and not job.graph_flags]
+    options = {"reset_attempts": command.reset_attempts}
+    result = _retry_called_graphs(tx, [job for job in graphs if job.number not in inside], command.allowed, options)
+    if isinstance(result, Rejection):
+        return Applied(result, [])
     _, effects = retry_all(tx, failed, reset_attempts=command.reset_attempts)
-    return Applied(RetriedFlow(len(failed)), effects)
+    return Applied(RetriedFlow(len(failed) + result[0]), result[1] + effects)
+
+
+def _retry_called_graphs(
+    tx: Transaction, roots: Sequence[Job], allowed: list[str] | None, options: Mapping[str, bool]
+) -> tuple[int, list[Effect]] | Rejection:
+    """Retry graphs that handlers in one flow have called."""
+    if not roots or roots[0].flow is None:
+        return 0, []
+    return retry_in_graph(tx, StoredGraph(tx, roots[0].flow).plan(roots, allowed), **options)
 
 
 def _check_keys(tx: Transaction, jobs: Sequence[Job]) -> Rejection | None:
@@ -131,6 +153,13 @@ def retry_all(
     one of them fail is retried too, if its queue is `allowed`.
     """
     requested, children = jobs, failures.failed_calls(tx, jobs, allowed)
+    graph_effects: list[Effect] = []
+    for root in {child.flow for child in children if child.graph_flags}:
+        result = _retry_called_graphs(
+            tx, [job for job in children if job.graph_flags and job.flow == root], allowed, options
+        )
+        graph_effects += [] if isinstance(result, Rejection) else result[1]
+    children = [child for child in children if not child.graph_flags]
     if children and not key_conflicts(tx, [*children, *jobs]):
         jobs = [*children, *jobs]
     called = failures.reset(tx, jobs)
@@ -149,7 +178,7 @@ def retry_all(
             changes.apply(step_rules.hold_again(job, pending[job.number], tx.context, restart, **options))
         else:
             changes.apply(lifecycle.retry(job, pending[job.number], tx.context, **options))
-    effects = changes.write()
+    effects = graph_effects + changes.write()
     if jobs:
         tx.db.run_each("drop_results", [job.number for job in jobs])
     receipts.restore_receipts(tx, jobs)

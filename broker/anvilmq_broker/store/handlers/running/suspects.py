@@ -1,7 +1,8 @@
 """Keeps jobs that may have crashed a worker apart from each other (rule 1.14).
 
 When a worker dies, all of its jobs stall, and the broker cannot tell which one was responsible. If they always
-restarted together, they would all reach `max_stalled`. A worker therefore gets only one such suspect at a time.
+restarted together, they would all reach `max_stalled`. A worker therefore gets only one such suspect at a time, unless
+it declares the highest stall limit, as the runner of pods does.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from anvilmq_broker.domain.queues.limits import MAX_STALLED
 from anvilmq_broker.store import ready_queue, schema
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.protocol import Slot
@@ -32,13 +34,17 @@ def assign(tx: Transaction, heads: list[DeliveryRow], slots: Sequence[Slot]) -> 
     for index, head in enumerate(heads):
         if head.number not in workers:
             continue
-        position = next((at for at in range(index, len(ordered)) if ordered[at].worker_id not in busy), None)
+        position = next((at for at in range(index, len(ordered)) if _accepts_suspect(ordered[at], busy)), None)
         if position is None:
             return index, ordered
         ordered.insert(index, ordered.pop(position))
         busy.add(ordered[index].worker_id)
         tx.started_suspects.add(head.number)
     return len(heads), ordered
+
+
+def _accepts_suspect(slot: Slot, busy: set[str | None]) -> bool:
+    return slot.worker_id not in busy or (slot.leases is not None and slot.leases.max_stalled == MAX_STALLED)
 
 
 def heads_without_suspects(tx: Transaction, queue: Queue, above: int, limit: int) -> list[DeliveryRow]:

@@ -16,6 +16,7 @@ from anvilmq_broker.domain.messages.schedulers import FlowTarget
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.flows import flows, rendering
 from anvilmq_broker.store.handlers.managing import cancellations
@@ -101,7 +102,8 @@ class RunStarter:
         for queue in stored.spec.queues:
             if not queue_scope.allowed(queue, scope):
                 return rejections.author_not_authorized(scheduler, queue)
-        return rendering.render(self._tx, stored, target, run)
+        nodes = rendering.render(self._tx, stored, target, run)
+        return nodes if isinstance(nodes, Rejection) else flows.composer(self._tx, scope).prepare(nodes, zone=run.zone)
 
     def _run_pass(self, runs: Sequence[Run], outcomes: dict[int, Outcome]) -> Rejection | None:
         """Start the runs and record their outcomes, or return the rejection of the first replacement that fails."""
@@ -111,7 +113,7 @@ class RunStarter:
         writer.prefetch_receipts([node.job for run in runs for node in run.nodes])
         results: dict[int, Outcome] = {}
         for run in runs:
-            rejection = flows.Validator(self._tx, writer).check(run.nodes, "root")
+            rejection = new_nodes.Validator(self._tx, writer).check(run.nodes, "root")
             if rejection is not None and run.replaces:
                 return rejection
             results[run.number] = rejection or self._create(writer, run, effects)

@@ -24,7 +24,8 @@ from anvilmq_broker.domain.schedules.scheduler import Plan, Scheduler
 from anvilmq_broker.domain.state import Concurrency
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.flows import flows, rendering
+from anvilmq_broker.store.handlers.adding import new_nodes
+from anvilmq_broker.store.handlers.flows import rendering
 from anvilmq_broker.store.handlers.schedulers.runs import Run, RunStarter
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
@@ -231,7 +232,7 @@ class _Firing:
         if self._tick_rows:
             self._tx.db.run_rows("insert_ticks", self._tick_rows, self._tx.now_ms)
         scheduler_rows.save_states(self._tx.db, changed)
-        effects += flows.added_effects(self._added, "scheduler")
+        effects += new_nodes.added_effects(self._added, "scheduler")
         if self._late_ms or skipped or missed:
             effects.append(protocol.Ticked(self._late_ms, skipped, missed))
         return effects
@@ -268,7 +269,7 @@ def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
     if command.run_key:
         key = (stored.number, command.run_key)
         tx.db.run("put_trigger", *key, run.number, run.created_ms, tx.now_ms, int(is_flow))
-    effects = [*starter.effects, *flows.added_effects(nodes, "scheduler")]
+    effects = [*starter.effects, *new_nodes.added_effects(nodes, "scheduler")]
     if not is_backfill:
         after = replace(stored.definition, last_run=run, last_is_flow=is_flow)
         scheduler_rows.save(tx.db, stored, after)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain.jobs import execution, lifecycle
-from anvilmq_broker.domain.jobs.job import Change, Context, Job
+from anvilmq_broker.domain.jobs.job import OWNER, Change, Context, Job
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.store.handlers.common.saving import ChangeBuffer
+from anvilmq_broker.store.handlers.managing import cancellations
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
 
@@ -34,12 +35,15 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
             job = changes.find(lease)
             if job is not None and job.token == lease.token:
                 changes.apply(decide(job, tx.context))
+    graphs = []
     for ref in command.expired:
         job = changes.find(ref)
-        if job is not None and (change := lifecycle.expire(job, tx.now_ms)) is not None:
+        if job is not None and job.graph_flags & OWNER:
+            graphs.append(ref)
+        elif job is not None and (change := lifecycle.expire(job, tx.now_ms)) is not None:
             changes.apply(change)
     for ref in command.parked:
         job = changes.find(ref)
         if job is not None and (change := lifecycle.unpark(job, tx.context)) is not None:
             changes.apply(change)
-    return changes.write()
+    return changes.write() + [effect for ref in graphs for effect in cancellations.expire_graph(tx, ref)]

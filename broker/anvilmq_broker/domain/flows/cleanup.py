@@ -1,0 +1,109 @@
+"""Decides how a graph stops, cleans up and finishes (rules 9.8 and 9.11).
+
+A node that is cancelled or passes its deadline is *stopping* for as long as a clean-up step below it is unfinished.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import events
+from anvilmq_broker.domain.flows import step_rules
+from anvilmq_broker.domain.flows.step_rules import Outcome
+from anvilmq_broker.domain.jobs.job import CLEANING, CLEANUP, Change, Job, truncate_message
+from anvilmq_broker.domain.jobs.transitions import cancel_reason, finish
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.state import FinishReason, State
+
+DEADLINE_EXCEEDED = "the flow exceeded its time limit"
+CLEANUP_TIMED_OUT = "clean-up exceeded its time limit"
+
+
+def spare(jobs: Sequence[Job], parents: Mapping[int, int], target: int) -> tuple[set[int], set[int]]:
+    """Return the jobs that a cancellation leaves alone, and the nodes without a job that must wait for them.
+
+    Args:
+        jobs: The jobs to cancel, parents first.
+        parents: The parent of each job, by number.
+        target: A job that was named in the request, and is cancelled even if it is a clean-up step.
+    """
+    spared, waiting = set[int](), set[int]()
+    for job in jobs:
+        if (job.graph_flags & CLEANUP and job.number != target) or parents.get(job.number) in spared:
+            spared.add(job.number)
+    for job in reversed(jobs):
+        # A caller does not wait for the graph that it called.
+        if not job.terminal and not job.called and (job.number in spared or (job.is_jobless and job.number in waiting)):
+            waiting.add(parents.get(job.number, 0))
+    waiting &= {job.number for job in jobs if job.is_jobless}
+    for job in jobs:
+        # Clean-up must not start while the items or steps of a node before it are still stopping.
+        if job.is_jobless and job.pending > 1 and not job.called and parents.get(job.number) in waiting:
+            waiting.add(job.number)
+    return spared, waiting - spared
+
+
+def stop(
+    job: Job, reason: str, limit_ms: int, now_ms: int, caused_by: JobRef | None, *, timed_out: bool = False
+) -> Change | None:
+    """Make a node wait for clean-up. Once that has begun, the graph's outcome no longer changes.
+
+    Args:
+        limit_ms: How long its own clean-up waits for the other steps to stop, or 0 if it has none.
+    """
+    if job.is_stopping or job.graph_flags & CLEANING:
+        return None
+    stopping = replace(job, cancel_requested=not timed_out, timed_out=timed_out, finish_message=reason)
+    after = replace(stopping, caused_by=caused_by, expires_at_ms=now_ms + limit_ms if limit_ms else 0)
+    return Change(job, after, events.Kind.CANCEL_REQUESTED)
+
+
+def begin(job: Job, limit_ms: int, now_ms: int) -> Change:
+    """Let a graph's clean-up steps start. Their time limit replaces the deadline."""
+    after = replace(job, graph_flags=job.graph_flags | CLEANING, expires_at_ms=now_ms + limit_ms)
+    return Change(job, after, events.Kind.AWAITS_CHILDREN)
+
+
+def failures(owner: Job, steps: Sequence[Outcome]) -> list[Outcome]:
+    """Return the steps that explain a graph's outcome before clean-up. Stopping the graph is not their failure."""
+    causes = step_rules.root_causes([step for step in steps if not step.cleanup])
+    return [step for step in causes if step.state == State.FAILED] if owner.is_stopping else causes
+
+
+def outcome(owner: Job, failed: Sequence[Outcome], first: Job | None) -> tuple[str, str | None]:
+    """Return `$(flow.state)` and `$(flow.error)`. `failed` is the result of `failures`, and `first` is its first job."""
+    if owner.is_stopping:
+        return "failed" if owner.timed_out else "cancelled", owner.finish_message or "the flow was cancelled"
+    return ("failed", step_rules.describe_failures("step", failed, first)) if failed else ("completed", None)
+
+
+def failed_cleanups(owner: Job, children: Sequence[Outcome]) -> list[Outcome]:
+    """Return a node's clean-up steps that count as failed and, if it is stopping, the children whose clean-up failed."""
+    nested = [child for child in children if child.reason == FinishReason.CLEANUP_FAILED and not child.cleanup]
+    return step_rules.root_causes([child for child in children if child.cleanup]) + (
+        nested if owner.is_stopping else []
+    )
+
+
+def fail(job: Job, problems: Sequence[str | None], now_ms: int, cause: JobRef | None = None) -> Change:
+    """Fail a graph whose clean-up failed. Each problem gets a share of the message."""
+    message = truncate_message("; ".join(problem[:495] for problem in problems if problem))
+    after = finish(
+        replace(job, finish_message=message, caused_by=cause), State.FAILED, FinishReason.CLEANUP_FAILED, now_ms
+    )
+    return Change(job, after, events.Kind.FAILED)
+
+
+def exceed_deadline(job: Job, now_ms: int) -> Change:
+    """Fail a graph that has passed its deadline and has no clean-up left."""
+    after = finish(replace(job, finish_message=DEADLINE_EXCEEDED), State.FAILED, FinishReason.DEADLINE_EXCEEDED, now_ms)
+    return Change(job, after, events.Kind.FAILED)
+
+
+def finish_stopped(job: Job, now_ms: int) -> Change:
+    """Finish a stopping node whose clean-up has succeeded."""
+    if job.timed_out:
+        return exceed_deadline(job, now_ms)
+    return Change(job, finish(job, State.CANCELLED, cancel_reason(job), now_ms), events.Kind.CANCELLED)

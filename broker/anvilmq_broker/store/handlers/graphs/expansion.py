@@ -1,0 +1,116 @@
+"""Adds the items of loops and the steps of templates to running flows (rules 9.6 and 9.12)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import cache, partial
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import composition, flow, graph, template
+from anvilmq_broker.domain.flows.substitution import SubstitutionError
+from anvilmq_broker.domain.jobs.job import HELD, IN_GRAPH, UNRESOLVED, FlowPosition, Job
+from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.graphs import Step, StepKind
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.adding import new_nodes
+from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
+from anvilmq_broker.store.handlers.graphs import creation
+from anvilmq_broker.store.protocol import Effect
+from anvilmq_broker.store.rows import graph_rows, template_rows
+from anvilmq_broker.store.rows.graph_rows import BYTES_PER_UNIT
+from anvilmq_broker.store.transaction import Transaction
+
+_NEW_ITEMS_PER_UNIT: Final = 4
+_TEMPLATE_UNITS: Final = 4
+"""The cost of the statements that expand one template."""
+
+
+class Blocked(Exception):
+    """A template needs a key that a large bulk add has reserved, so it must start after that."""
+
+
+class Expander:
+    """Expands the nodes of one wave. Its methods raise SubstitutionError, without adding anything, to fail the node."""
+
+    def __init__(self, tx: Transaction, effects: list[Effect]) -> None:
+        self._tx, self._effects = tx, effects
+        self._find = cache(partial(template_rows.find_spec, tx.db))
+        self._sizes: dict[int, int] = {}
+
+    def add_items(self, loop: Job, node: NewNode, values: Mapping[int, msgspec.Raw]) -> int:
+        """Create a held node for each value, by its position, and return the cost. A job's payload is the item for now."""
+        tx, count, call = self._tx, len(values), graph.step_of(node).template
+        assert loop.flow is not None
+        writer = JobWriter(tx)
+        if (rejection := writer.check_capacity(node.job.queue, count - 1) or self._grow(loop, count, 1)) is not None:
+            raise SubstitutionError(f"cannot add {count} items: {rejection.message}")
+        if call is None:
+            items = [NewNode(replace(node.job, data=bytes(value)), key=str(index)) for index, value in values.items()]
+            position = FlowPosition(loop.flow, loop.level + 1, 1, IN_GRAPH | HELD | UNRESOLVED)
+            writer.add_tree(items, [position] * count, self._effects, loop.origin, loop.ref)
+        else:
+            job, step = (
+                replace(node.job, queue=loop.queue, data=b""),
+                Step(StepKind.TEMPLATE, template=call, in_loop=True),
+            )
+            items = [NewNode(job, key=str(index), step=step) for index in values]
+            creation.add(tx, writer, items, self._effects, loop.origin, loop)
+        self._flush(writer, items)
+        return count // _NEW_ITEMS_PER_UNIT + sum(map(len, values.values())) // BYTES_PER_UNIT
+
+    def add_template(self, job: Job, node: NewNode, parameters: bytes) -> tuple[Step, int, int]:
+        """Create the nodes of a template. Return the owner's new options, its number of children, and the cost."""
+        tx, step, writer = self._tx, graph.step_of(node), JobWriter(self._tx)
+        assert step.template is not None
+        nodes = self._render(job, node, parameters)
+        if not isinstance(nodes, Rejection):
+            if (root := nodes[0].step) is None:
+                top = replace(nodes[0], key=step.template.name, step=Step(StepKind.JOB, template=step.template))
+                nodes, step = [top, *nodes[1:]], replace(step, is_tree=True)
+            else:
+                limits = ("timeout_ms", "cleanup_steps", "cleanup_timeout_ms")
+                step = replace(step, is_tree=False, **{name: getattr(root, name) for name in limits})
+                nodes = [replace(one, parent=-1) for one in nodes[1:]]
+            writer.prefetch_receipts([one.job for one in nodes])
+            rejection = new_nodes.Validator(tx, writer).check(nodes, "root")
+            nodes = rejection or self._grow(job, len(nodes), max(flow.levels(nodes))) or nodes
+        if nodes is protocol.BLOCKED:
+            raise Blocked
+        if isinstance(nodes, Rejection):
+            raise SubstitutionError(f"cannot run template {node.job.name!r}: {nodes.message}")
+        tx.db.run("set_graph_definition", job.number, *graph_rows.encode(replace(node, step=step)))
+        creation.add(tx, writer, nodes, self._effects, job.origin, job, as_steps=True)
+        self._flush(writer, nodes)
+        cost = _TEMPLATE_UNITS + len(nodes) + sum(len(one.job.data) for one in nodes) // BYTES_PER_UNIT
+        return step, sum(one.parent < 0 for one in nodes), cost
+
+    def _render(self, job: Job, node: NewNode, parameters: bytes) -> list[NewNode] | Rejection:
+        call, limits = graph.step_of(node).template, self._tx.limits
+        assert call is not None
+        assert job.flow is not None
+        composer = composition.Composer(self._find, call.allowed, limits)
+        if isinstance(spec := composer.load(node), Rejection):
+            return spec
+        at_ms = job.origin.tick_ms if job.origin else job.flow.created_ms
+        run = template.Run(ids.encode(job.created_ms, job.number), at_ms, call.zone)
+        stored = template.Template(call.name, spec, "", 0, 0)
+        nodes = template.render(stored, parameters.decode(), run, limits, node.job.headers)
+        return nodes if isinstance(nodes, Rejection) else composer.prepare(nodes, zone=call.zone)
+
+    def _grow(self, parent: Job, count: int, levels: int) -> Rejection | None:
+        """Count new nodes toward their flow's limits, unless they would exceed one."""
+        assert parent.flow is not None
+        root = parent.flow.number
+        size = self._sizes.get(root) or self._tx.db.run("flow_size", root)[0][0]
+        rejection = flow.check_growth(size - 1 + count, parent.level + levels, self._tx.limits)
+        self._sizes[root] = size if rejection else size + count
+        return rejection
+
+    def _flush(self, writer: JobWriter, nodes: Sequence[NewNode]) -> None:
+        writer.flush()
+        self._effects += [*new_nodes.added_effects(nodes), protocol.FlowsAdded(merged_nodes=len(nodes))]

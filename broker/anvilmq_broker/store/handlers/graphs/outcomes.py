@@ -1,0 +1,86 @@
+"""Loads the values of the references to states, errors and items (rule 9.5)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+
+from anvilmq_broker.domain.flows import cleanup, step_rules
+from anvilmq_broker.domain.flows.references import Source
+from anvilmq_broker.domain.flows.step_rules import Outcome
+from anvilmq_broker.domain.flows.substitution import SubstitutionError
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.graphs import Step
+from anvilmq_broker.store.rows import graph_rows
+from anvilmq_broker.store.rows.graph_rows import BYTES_PER_UNIT, ROWS_PER_UNIT
+from anvilmq_broker.store.transaction import Transaction
+
+MAX_ERRORS: Final = 100
+"""Maximum length of `$(flow.errors)`."""
+
+
+def load(tx: Transaction, job: Job, step: Step, dependencies: Sequence[Outcome]) -> tuple[dict[str, Source], int]:
+    """Return the sources that a step reads, apart from results, and the cost of loading them."""
+    reads = set(step.reads)
+    values: dict[str, Any] = _of_flow(tx, job) if any(source.startswith(".") for source in reads) else {}
+    jobs = _unsuccessful(tx, [outcome for outcome in dependencies if f"{outcome.name}.error" in reads])
+    cost = len(values) + len(jobs)
+    for outcome in dependencies:
+        values[f"{outcome.name}.state"] = outcome.status
+        values[f"{outcome.name}.error"] = outcome.error(jobs.get(outcome.number))
+        if f"{outcome.name}.items" in reads:
+            values[f"{outcome.name}.items"] = items = _of_items(tx, outcome)
+            cost += 1 + len(items) // ROWS_PER_UNIT
+    encoded = {source: msgspec.json.encode(values[source]) for source in reads & values.keys()}
+    return {source: Source(data) for source, data in encoded.items()}, cost + sum(
+        map(len, encoded.values())
+    ) // BYTES_PER_UNIT
+
+
+def results(tx: Transaction, numbers: set[int]) -> dict[int, Source]:
+    """Return the results of completed jobs."""
+    rows = tx.db.run_each("get_results", sorted(numbers)) if numbers else []
+    stored = {number: Source(data, content_type or "") for number, data, content_type in rows}
+    return {number: stored.get(number) or Source(b"") for number in numbers}
+
+
+def _of_flow(tx: Transaction, job: Job) -> dict[str, Any]:
+    ((_, number),) = tx.db.run_each("graphs_of_steps", [job.number])
+    (owner,) = tx.load_many([number])
+    failed = cleanup.failures(owner, graph_rows.outcomes(tx.db.run_each("step_outcomes", [number]))[number])
+    jobs = _unsuccessful(tx, failed[:MAX_ERRORS])
+    state, error = cleanup.outcome(owner, failed, jobs.get(failed[0].number) if failed else None)
+    errors = [{"step": step.name, "error": step.error(jobs.get(step.number))} for step in failed[:MAX_ERRORS]]
+    return {".state": state, ".error": error, ".errors": errors}
+
+
+def _of_items(tx: Transaction, loop: Outcome) -> list[dict[str, Any]]:
+    values = graph_rows.items(tx.db, [loop.number]).get(loop.number, [])
+    stored = {
+        item.name: item for item in graph_rows.outcomes(tx.db.run_each("item_outcomes", [loop.number]))[loop.number]
+    }
+    items = [stored.get(str(index), Outcome(0, str(index))) for index in range(len(values))]
+    if loop.completed and len(stored) < len(values):
+        raise SubstitutionError(f"items of step {loop.name!r} have been removed; give its jobs a longer retention")
+    if (size := sum(item.result_bytes for item in items)) > step_rules.MAX_INPUT_BYTES:
+        raise SubstitutionError(
+            f"the items of step {loop.name!r} total {size} bytes, but the limit is {step_rules.MAX_INPUT_BYTES}"
+        )
+    jobs, sources = _unsuccessful(tx, items), results(tx, {item.number for item in items if item.completed})
+    if binary := next((item for item in items if item.completed and not sources[item.number].is_json), None):
+        raise SubstitutionError(f"the result of item {binary.name} of step {loop.name!r} is not JSON")
+    return [
+        {
+            "item": value,
+            "state": item.status,
+            "result": msgspec.Raw(sources[item.number].get()) if item.completed else None,
+            "error": item.error(jobs.get(item.number)),
+        }
+        for value, item in zip(values, items, strict=True)
+    ]
+
+
+def _unsuccessful(tx: Transaction, outcomes: Sequence[Outcome]) -> dict[int, Job]:
+    return {job.number: job for job in tx.load_many([outcome.number for outcome in outcomes if not outcome.completed])}

@@ -1,0 +1,31 @@
+"""Stores the decisions of approvals."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from anvilmq_broker.domain.messages.approvals import Decision
+from anvilmq_broker.domain.messages.graphs import StepKind
+from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.rows import graph_rows
+
+_decode: Final = msgspec.msgpack.Decoder(Decision).decode
+
+
+def is_approval(info: bytes) -> bool:
+    """Return whether a step with this stored summary waits for a signal."""
+    return graph_rows.decode_info(info).kind is StepKind.SIGNAL
+
+
+def decisions(db: Database, numbers: Sequence[int]) -> dict[int, Decision]:
+    """Return the decision of each of these steps that has one."""
+    return {number: _decode(blob) for number, blob in db.run_each("get_decisions", numbers)} if numbers else {}
+
+
+def put_decision(db: Database, number: int, decision: Decision) -> None:
+    """Record a decision, unless the step is not an approval."""
+    if any(is_approval(info) for _, info in db.run("graph_step_info", number)):
+        db.run("set_decision", number, msgspec.msgpack.encode(decision))

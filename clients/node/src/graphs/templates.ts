@@ -1,0 +1,59 @@
+import { type Init, toJson } from "../common/payloads";
+import { anyObject, shape, text } from "../common/validation";
+import * as api from "../generated/api";
+import type { GraphMessage } from "./graph";
+
+export interface TemplateOptions {
+  /**
+   * The type of each required parameter and the default value of each optional one, such as `{ day: String, parts: 2 }`.
+   * The types are String, Number, Boolean, Object and Array.
+   */
+  params?: Record<string, unknown>;
+  description?: string;
+}
+
+const { STRING, NUMBER, BOOLEAN, OBJECT, ARRAY } = api.ParameterType;
+const TYPES = new Map<unknown, api.ParameterType>([
+  [String, STRING],
+  [Number, NUMBER],
+  [Boolean, BOOLEAN],
+  [Object, OBJECT],
+  [Array, ARRAY],
+]);
+const checkOptions = shape<TemplateOptions>({ params: anyObject, description: text });
+
+/** Builds a template whose jobs arrive exactly as they would from `addGraph`, apart from their references. */
+export function toTemplate(name: string, graph: GraphMessage, options: TemplateOptions): Init<api.FlowTemplate> {
+  text(name, "name");
+  checkOptions(options, "options");
+  const parameters = Object.entries(options.params ?? {}).map(([name, value]) => {
+    const isRequired = typeof value === "function";
+    const type = TYPES.get(isRequired ? value : value?.constructor);
+    if (!type)
+      throw new TypeError(`options.params.${name}: must be String, Number, Boolean, Object, Array or such a value`);
+    return { name, type, defaultJson: isRequired ? undefined : toJson(value, `options.params.${name}`) };
+  });
+  const escaped = {
+    labels: escapeValues(graph.labels),
+    steps: escapeSteps(graph.steps),
+    finallySteps: escapeSteps(graph.finallySteps),
+  };
+  return { name, description: options.description, parameters, root: { graph: { ...graph, ...escaped } } };
+}
+
+/** Escapes the fields in which only a template has placeholders. Payloads are already escaped. */
+function escapeSteps(steps: GraphMessage["steps"]): GraphMessage["steps"] {
+  return steps.map(({ job, ...step }) => {
+    if (!job) return step;
+    const { groupId, idempotencyKey, customId, headers, labels } = job;
+    const maps = { headers: escapeValues(headers), labels: escapeValues(labels) };
+    return { ...step, job: { ...job, ...escapeValues({ groupId, idempotencyKey, customId }), ...maps } };
+  });
+}
+
+function escapeValues(values: Record<string, string | undefined> = {}): Record<string, string> {
+  const entries = Object.entries(values ?? {}).filter(
+    (entry): entry is [string, string] => typeof entry[1] === "string",
+  );
+  return Object.fromEntries(entries.map(([key, value]) => [key, value.replaceAll("$(", () => "$$(")]));
+}

@@ -1,0 +1,33 @@
+"""Lists the top-level commands by task in `anvilmq --help`."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from typer.core import TyperGroup
+
+_SECTIONS: Final = {
+    "Everyday commands": ("status", "job", "schedule", "flow", "queue", "add", "dashboard", "doctor"),
+    "Run a broker or workers": ("dev", "worker", "outbox"),
+    "Bring in existing work": ("import", "load"),
+    "Control order and duplicates": ("group", "receipt", "dedup"),
+    "Operate the broker": ("events", "admin", "version"),
+}
+"""Only the kubectl plugin has `status`."""
+
+
+class Overview(TyperGroup):
+    """Shows the commands in sections, before the options."""
+
+    def format_help_text(self, ctx: Any, formatter: Any) -> None:
+        super().format_help_text(ctx, formatter)
+        width = max(map(len, self.commands))
+        for title, names in _SECTIONS.items():
+            commands = {name: self.commands[name] for name in names if name in self.commands}
+            with formatter.section(title):
+                formatter.write_dl(
+                    [(name.ljust(width), command.get_short_help_str(limit=100)) for name, command in commands.items()]
+                )
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        """Omit the flat list that would follow the options."""

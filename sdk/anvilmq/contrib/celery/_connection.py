@@ -1,0 +1,55 @@
+"""Maps Celery's broker settings to a shared `Anvil` app."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import functools
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final, TypeVar
+
+from celery import _state
+
+from anvilmq.app import Anvil
+
+T = TypeVar("T")
+
+SCHEMES: Final = ("anvilmq://", "anvilmqs://")
+CREDENTIALS: Final = ("token", "token_file", "ca_file", "client_cert_file", "client_key_file")
+OPTIONS: Final = (*CREDENTIALS, "timeout", "lease", "highest_priority_first", "schedulers")
+"""The keys of `broker_transport_options` that have an effect."""
+
+
+def is_anvilmq(url: object) -> bool:
+    return isinstance(url, str) and url.startswith(SCHEMES)
+
+
+def connect(url: str, options: dict[str, Any]) -> Anvil:
+    """Return the process's app for a broker. A URL without a host selects `ANVILMQ_URL`."""
+    return _app(None if url in SCHEMES else url, *map(options.get, CREDENTIALS))
+
+
+@functools.cache
+def _app(url: str | None, *credentials: Any) -> Anvil:
+    return Anvil(url, **dict(zip(CREDENTIALS, credentials, strict=True)))
+
+
+def find_celery(url: str) -> Any:
+    """Return the Celery app that publishes to a URL. A transport has no reference to its app."""
+    current = _state.get_current_app()
+    apps = (current, *_state._get_active_apps())  # noqa: SLF001
+    return next((app for app in apps if app.configured and app.conf.broker_write_url == url), current)
+
+
+def blocking(call: Callable[[], T]) -> T:
+    """Run blocking SDK calls even inside an event loop, where Celery allows them and the SDK does not."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        pass
+    else:
+        # A shared executor would have no threads after a fork.
+        with ThreadPoolExecutor(1, "anvilmq-celery") as executor:
+            return executor.submit(contextvars.copy_context().run, call).result()
+    return call()

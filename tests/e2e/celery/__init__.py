@@ -1,0 +1,1 @@
+"""Celery applications on AnvilMQ. Run these tests with `make e2e-celery`."""

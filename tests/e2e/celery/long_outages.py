@@ -1,0 +1,37 @@
+"""Outages that outlast a running task. Run these with `make kill-celery`."""
+
+import contextlib
+import sqlite3
+
+import pytest
+from celery.exceptions import WorkerLostError
+
+from tests.e2e.celery import tasks
+from tests.e2e.celery.systems import System, get, wait_for
+from tests.e2e.celery.tasks import note, notes
+
+pytestmark = pytest.mark.xdist_group("outages")
+
+
+def test_a_task_is_not_repeated_after_a_broker_outage_ends_its_lease(tmp_path, journal):
+    with System("anvilmq", tmp_path, broker_transport_options={"lease": "5s"}) as system:
+        system.start_worker("-c", "1")
+        result = tasks.hold.delay(journal)
+        wait_for(lambda: notes(journal))
+        system.broker.kill_all()
+        wait_for(lambda: "handler_process_killed" in system.log)
+        system.broker.start()
+        assert (type(get(result)), notes(journal)) == (WorkerLostError, ["started"])
+
+
+def test_a_task_does_not_stay_pending_after_an_outage_of_the_result_backend(tmp_path, journal):
+    backend = f"db+sqlite:///{tmp_path}/results.db?timeout=0.1"
+    with System("anvilmq", tmp_path) as system:
+        system.start_worker("-c", "1", result_backend=backend)
+        result = tasks.hold.delay(journal)
+        wait_for(lambda: notes(journal))
+        with contextlib.closing(sqlite3.connect(tmp_path / "results.db")) as database:
+            database.execute("BEGIN EXCLUSIVE")
+            note(journal, "open")
+            wait_for(lambda: "task_not_recorded" in system.log)
+        assert (type(get(result)), notes(journal)) == (WorkerLostError, ["started", "open"])

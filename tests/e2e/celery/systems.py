@@ -1,0 +1,85 @@
+"""Starts Celery on Redis, or the same application on AnvilMQ with a database as its result backend."""
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from celery.backends.database.session import SessionManager
+
+from anvilmq import Anvil
+from tests.e2e.celery import tasks
+from tests.support import redis_server
+from tests.support.broker_process import BrokerProcess
+
+ROOT = Path(__file__).parents[3]
+BIN = Path(sys.executable).parent
+APP = "tests.e2e.celery.tasks"
+WAIT_S = 120
+
+
+def wait_for(condition):
+    deadline = time.monotonic() + WAIT_S
+    while not (value := condition()):
+        assert time.monotonic() < deadline, "the condition was not met in time"
+        time.sleep(0.03)
+    return value
+
+
+def get(result):
+    """Return a task's value or exception."""
+    wait_for(result.ready)
+    return result.get(timeout=WAIT_S, interval=0.03, propagate=False)
+
+
+class System(contextlib.ExitStack):
+    def __init__(self, name, directory, broker_settings=None, **settings):
+        super().__init__()
+        self.name, self.directory, self.cwd, self.environment = name, directory, ROOT, {}
+        if name == "redis":
+            url = f"redis://127.0.0.1:{self.enter_context(redis_server.serve(directory))}"
+            self.settings = {"broker_url": url, "result_backend": url}
+        else:
+            self.broker = self.enter_context(BrokerProcess(directory, settings=broker_settings))
+            self.anvil = self.enter_context(Anvil(self.broker.url))
+            backend = f"db+sqlite:///{directory}/results.db?timeout=60"
+            self.settings = {"broker_url": f"anvilmq://{self.broker.url}", "result_backend": backend}
+        self.settings |= settings
+        self.app = self.enter_context(tasks.create_app(self.settings))
+        if self.settings["result_backend"].startswith("db+"):
+            # Workers would otherwise race to create the tables.
+            self.app.backend.ResultSession(SessionManager()).close()
+
+    def _environment(self, settings):
+        return os.environ | {"SHOP_SETTINGS": json.dumps(self.settings | settings)} | self.environment
+
+    def run(self, program, *arguments, **settings):
+        command, environment = [BIN / program, *arguments], self._environment(settings)
+        return subprocess.run(command, cwd=self.cwd, env=environment, capture_output=True, text=True, check=False)
+
+    def start(self, program, *arguments, stdout=None, **settings):
+        with (self.directory / "programs.log").open("a") as log:
+            options = {"cwd": self.cwd, "env": self._environment(settings), "stdout": stdout or log, "stderr": log}
+            process = subprocess.Popen([BIN / program, *arguments], start_new_session=True, **options)
+        self.callback(kill, process)
+        return process
+
+    def start_worker(self, *flags, **settings):
+        if self.name == "redis":
+            quick = ("--without-mingle", "--without-gossip")
+            return self.start("celery", "-A", APP, "worker", *quick, *flags, **settings)
+        return self.start("anvilmq", "worker", "celery", "-A", APP, *flags, **settings)
+
+    @property
+    def log(self):
+        return (self.directory / "programs.log").read_text()
+
+
+def kill(process):
+    if process.poll() is None:
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()

@@ -1,0 +1,192 @@
+"""Features that only AnvilMQ has, and errors for the features that it lacks."""
+
+import urllib.request
+
+import pytest
+from celery import Celery, chord, exceptions
+from celery.worker.request import Request
+from kombu import Queue
+from kombu.exceptions import OperationalError
+
+from anvilmq import errors
+from anvilmq.contrib.celery import _checks
+from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest, ClaimJobsResponse
+from tests.e2e.celery import tasks
+from tests.e2e.celery.systems import APP, System, get, wait_for
+from tests.e2e.celery.tasks import add, notes, record
+from tests.support.broker_process import free_ports
+
+pytestmark = pytest.mark.xdist_group("bridge")
+
+WEB_APP = """
+from tests.e2e.celery.tasks import add
+
+add.delay(0, 0)  # The connection is open when gunicorn forks.
+
+def application(environ, start_response):
+    start_response("200 OK", [])
+    return [add.delay(20, 22).id.encode()]
+"""
+
+
+@pytest.fixture(scope="module")
+def system(tmp_path_factory):
+    with System("anvilmq", tmp_path_factory.mktemp("bridge")) as system:
+        system.start_worker("-c", "2", worker_send_task_events=True, broker_transport_options={"visibility_timeout": 9})
+        yield system
+
+
+@pytest.fixture(autouse=True)
+def app(system):
+    system.app.set_current()
+    return system.app
+
+
+def job_of(system, result, *states, queue="celery"):
+    (job,) = wait_for(lambda: system.anvil.queue(queue).jobs_sync(custom_id=result.id, states=states))
+    return job
+
+
+def fetch(url):
+    try:
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor())
+        with opener.open(url, timeout=60) as response:
+            return response.read().decode()
+    except OSError:
+        return None
+
+
+def test_dashboard_finds_a_task_by_id_and_shows_its_attempts(system, journal):
+    job = job_of(system, result := tasks.flaky.delay(journal, 9), "failed")
+    assert (job.name, job.payload["args"], job.error.type) == ("flaky", [journal, 9], "ConnectionError")
+    assert [attempt.error.message for attempt in job.attempts] == ["ConnectionError: refused"] * 2 + ["refused"]
+
+    system.start("anvilmq", "dashboard", "--port", "0", "--url", system.broker.url)
+    url = wait_for(lambda: [word for word in system.log.split() if word.startswith("http://")])[0].rstrip(";")
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor())
+    base = "/".join(url.split("/")[:3])
+    opener.open(url).close()
+    assert job.id in opener.open(f"{base}/jobs?search={result.id}").read().decode()
+    page = opener.open(f"{base}/jobs/{job.id}").read().decode()
+    assert all(text in page for text in ("flaky", journal, "ConnectionError", "refused", result.id))
+
+
+def test_a_failed_task_can_be_retried_manually(system, journal):
+    job = job_of(system, tasks.crash.delay(journal), "failed")
+    assert (job.attempt, job.error.type) == (1, "billiard.exceptions.WorkerLostError")
+    system.anvil.ref(job.queue, job.name).handle(job.id).retry_sync()
+    wait_for(lambda: len(notes(journal)) == 2)
+
+
+def test_a_failed_task_is_not_repeated_if_its_worker_dies_before_reporting_it(system, journal):
+    payload = job_of(system, tasks.flaky.delay(journal, 9), "failed").payload
+    handle = system.anvil.ref("abandoned", "flaky").add_sync(payload, lease="1s")
+    claim = ClaimJobsRequest(worker={"worker_id": "doomed"}, queues=["abandoned"], max_jobs=1)
+    assert system.anvil.client.call(ClaimJobsResponse, claim).result().deliveries
+    system.start_worker("-Q", "abandoned", "-P", "solo")
+    with pytest.raises(errors.JobFailed, match="the worker stopped"):
+        handle.result_sync(timeout="2m")
+    assert len(notes(journal)) == 3
+
+
+def test_a_group_runs_in_order_across_retries(journal):
+    headers = {"anvilmq-group": "customer-7"}
+    first = tasks.flaky.apply_async((journal, 2), headers=headers)
+    results = [record.apply_async((journal, number), headers=headers) for number in range(4)]
+    assert [get(result) for result in (first, *results)] == [2, 0, 1, 2, 3]
+    assert [entry["value"] for entry in notes(journal)[3:]] == [0, 1, 2, 3]
+
+
+def test_cancelling_a_job_revokes_its_task_and_fails_its_chord(system):
+    result = chord([add.s(1, 1), add.s(2, 2).set(countdown=3_600)])(tasks.total.s())
+    job = job_of(system, member := result.parent.results[1], "delayed")
+    system.anvil.ref(job.queue, job.name).handle(job.id).cancel_sync()
+    assert isinstance(get(member), exceptions.TaskRevokedError)
+    assert isinstance(get(result), exceptions.ChordError)
+
+
+def test_a_job_that_the_broker_fails_reaches_the_backend_and_its_callback(system, journal):
+    result = tasks.reject_once.apply_async([journal], queue="parked", link_error=tasks.errback.s(f"{journal}.errors"))
+    payload = job_of(system, result, "waiting", queue="parked").payload
+    system.anvil.ref("celery", "reject_once").add_sync(payload, max_starts=1, max_attempts=1)
+    assert isinstance(get(result), exceptions.WorkerLostError)
+    assert wait_for(lambda: notes(f"{journal}.errors")) == ["WorkerLostError"]
+
+
+def test_a_task_that_exits_or_is_rejected_does_not_stay_pending(journal):
+    assert isinstance(get(tasks.crash.delay(journal, "exit")), exceptions.WorkerLostError)
+    assert isinstance(get(tasks.reject.delay()), exceptions.Reject)
+    assert "Refusing to deserialize" in str(get(add.apply_async((1, 2), serializer="yaml")))
+
+
+def test_other_clients_can_add_a_task(system):
+    reference = system.anvil.ref("celery", "add")
+    assert reference.add_sync({"args": [1], "kwargs": {"y": 2}}).result_sync(timeout="90s") == "3"
+    with pytest.raises(errors.JobFailed, match="with a payload like"):
+        reference.add_sync([1, 2]).result_sync(timeout="90s")
+
+
+def test_higher_priorities_run_first_on_a_queue_that_was_declared_for_rabbitmq(system):
+    with Celery(broker=f"anvilmq://{system.broker.url}") as app:
+        app.conf.task_queues = [Queue("ranked", queue_arguments={"x-max-priority": 10})]
+        results = [app.send_task("add", queue="ranked", priority=number) for number in (None, 4, 10, 99)]
+    assert [job_of(system, result, "waiting", queue="ranked").priority for result in results] == [10, 6, 0, 0]
+
+
+def test_a_forking_web_server_can_call_tasks(system, app):
+    (system.directory / "web.py").write_text(WEB_APP)
+    (port,) = free_ports(1)
+    system.start("gunicorn", "--preload", f"--bind=127.0.0.1:{port}", f"--pythonpath={system.directory}", "web")
+    assert get(app.AsyncResult(wait_for(lambda: fetch(f"http://127.0.0.1:{port}")))) == 42
+
+
+def test_a_topic_exchange_routes_by_pattern(system):
+    job_of(system, add.apply_async((1, 2), exchange="media", routing_key="media.video"), "completed", queue="media")
+
+
+def test_unsupported_calls_raise_instead_of_being_dropped(app):
+    with pytest.raises(LookupError, match="Add it to task_queues"):
+        add.apply_async((1, 2), exchange="media", routing_key="print.poster")
+    with pytest.raises(NotImplementedError, match="'pool_grow' is not supported"):
+        app.control.pool_grow()
+
+
+def test_an_unreachable_broker_raises_the_usual_error():
+    with Celery(broker=f"anvilmq://127.0.0.1:{free_ports(1)[0]}", broker_connection_timeout=0.1) as app:
+        with pytest.raises(OperationalError):
+            app.connection().ensure_connection(max_retries=0)
+        with pytest.raises(OperationalError):
+            app.send_task("add", retry=False)
+
+
+def test_settings_without_an_effect_are_reported(system):
+    get(add.delay(1, 1))
+    assert "worker_send_task_events has no effect. Use `anvilmq dashboard`" in system.log
+    assert "visibility_timeout has no effect" in system.log
+
+
+def test_settings_that_would_lose_work_stop_the_worker(system):
+    worker = system.run(
+        "anvilmq", "worker", "celery", "-A", APP, "-P", "gevent", result_backend="rpc://", task_protocol=1
+    )
+    assert worker.returncode == 2
+    assert [line.removeprefix("error: ").split(":")[0] for line in worker.stderr.splitlines()] == [
+        "task_protocol",
+        "result_backend",
+        "worker_pool",
+    ]
+
+
+def test_a_change_in_celery_is_reported(app, monkeypatch):
+    assert list(_checks.errors(app, "prefork")) == []
+    monkeypatch.setattr(Request, "on_timeout", lambda self, kind: None)
+    (problem,) = _checks.errors(app, "prefork")
+    assert "has changed celery.worker.request:Request.on_timeout" in problem
+
+
+def test_celery_worker_stops_with_the_right_command(system):
+    worker = system.run("celery", "-A", APP, "worker")
+    assert (worker.returncode, worker.stderr.splitlines()[-1].split("Run: ")[1]) == (
+        1,
+        f"anvilmq worker celery -A {APP}",
+    )

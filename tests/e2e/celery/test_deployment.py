@@ -1,0 +1,49 @@
+"""Connecting securely, and switching between brokers in both directions."""
+
+import json
+
+import pytest
+
+from anvilmq import errors
+from tests.e2e.celery import tasks
+from tests.e2e.celery.systems import System, get, wait_for
+from tests.e2e.celery.tasks import add
+from tests.support import certificates
+
+pytestmark = pytest.mark.xdist_group("bridge")
+
+
+def test_tokens_and_tls_come_from_the_usual_variables(tmp_path, monkeypatch):
+    pair, token = certificates.self_signed("broker", "localhost"), "a-token-for-celery-tests"
+    scopes = [{"scope": scope, "queues": ["celery"]} for scope in ("produce", "work", "read")]
+    files = {"key": pair.key, "cert": pair.certificate}
+    files["tokens"] = json.dumps([{"name": "shop", "token": token, "scopes": scopes}]).encode()
+    for name, content in files.items():
+        (tmp_path / name).write_bytes(content)
+    settings = {"ANVILMQ_AUTH": "token", "ANVILMQ_TOKENS_FILE": str(tmp_path / "tokens")}
+    settings |= {"ANVILMQ_TLS_CERT_FILE": str(tmp_path / "cert"), "ANVILMQ_TLS_KEY_FILE": str(tmp_path / "key")}
+    with System("anvilmq", tmp_path, settings) as system:
+        system.app.conf.broker_url = system.settings["broker_url"] = (
+            "anvilmqs://localhost:" + system.broker.url.split(":")[1]
+        )
+        monkeypatch.setenv("ANVILMQ_TOKEN", token)
+        monkeypatch.setenv("ANVILMQ_CA_FILE", str(tmp_path / "cert"))
+        system.start_worker("-c", "1", "-Q", "celery")
+        assert get((add.s(1, 2) | add.s(3))()) == 6
+        with pytest.raises(errors.PermissionDenied):
+            tasks.routed.delay()
+
+
+@pytest.mark.parametrize("old", ["redis", "anvilmq"])
+def test_an_old_worker_drains_its_broker_into_the_new_one(tmp_path, journal, old):
+    with (
+        System("redis", tmp_path) as redis,
+        System("anvilmq", tmp_path, result_backend=redis.settings["result_backend"]) as anvilmq,
+    ):
+        source, target = (redis, anvilmq) if old == "redis" else (anvilmq, redis)
+        source.app.set_current()
+        result = (tasks.flaky.s(journal, 1) | add.s(10))()
+        source.start_worker("-P", "solo", broker_write_url=target.settings["broker_url"])
+        wait_for(lambda: result.parent.state == "RETRY")
+        target.start_worker("-P", "solo")
+        assert get(result) == 11

@@ -1,0 +1,67 @@
+"""No accepted task is lost, repeated without `acks_late` or left pending when the worker and the broker are killed."""
+
+import os
+import random
+import time
+from collections import Counter
+
+import pytest
+from celery.exceptions import WorkerLostError
+
+from tests.e2e.celery import tasks
+from tests.e2e.celery.systems import System, get, kill, wait_for
+from tests.e2e.celery.tasks import notes
+
+pytestmark = [pytest.mark.xdist_group("django"), pytest.mark.timeout(1_800)]
+
+KILLS = int(os.environ.get("ANVILMQ_TEST_KILLS", "2"))
+
+
+def test_kills_lose_no_task(tmp_path, journal):
+    rng, results = random.Random(42), {}
+    with System("anvilmq", tmp_path, broker_transport_options={"lease": "3s"}) as system:
+        worker = system.start_worker("-c", "2")
+        for number in range(KILLS):
+            started = len(notes(journal))
+            for _ in range(12):
+                task, value = rng.choice([tasks.record, tasks.late]), len(results)
+                results[value] = (task.name, task.delay(journal, value, rng.uniform(0, 0.2)))
+            wait_for(lambda started=started: len(notes(journal)) > started)
+            time.sleep(rng.uniform(0, 0.3))
+            if number % 2:
+                system.broker.kill_all()
+                system.broker.start()
+            else:
+                kill(worker)
+                worker = system.start_worker("-c", "2")
+
+        outcomes = {value: get(result) for value, (_, result) in results.items()}
+        runs = Counter(entry["value"] for entry in notes(journal))
+        for value, (name, _) in results.items():
+            if name == "late":
+                assert outcomes[value] == value
+            elif isinstance(outcomes[value], WorkerLostError):
+                assert runs[value] <= 1
+            else:
+                assert (outcomes[value], runs[value]) == (value, 1)
+        lost = sum(isinstance(outcome, WorkerLostError) for outcome in outcomes.values())
+        # Only a task that was running can fail. One that was merely prefetched runs later.
+        assert lost <= 2 * KILLS
+        print(f"{len(results)} tasks, {KILLS} kills, {lost} failed with WorkerLostError")
+
+
+@pytest.mark.parametrize("stop", ["kill", "terminate"])
+def test_a_stopped_worker_repeats_only_tasks_with_late_acknowledgement(tmp_path, journal, stop):
+    with System("anvilmq", tmp_path, broker_transport_options={"lease": "3s"}) as system:
+        worker = system.start_worker("-c", "2", "-P", "threads", "--grace", "200ms")
+        errors, late_journal = f"{journal}.errors", f"{journal}.late"
+        early = tasks.hold.apply_async([journal], link_error=tasks.errback.s(errors))
+        late = tasks.hold_late.delay(late_journal)
+        wait_for(lambda: notes(journal) and notes(late_journal))
+        getattr(worker, stop)()
+        worker.wait()
+        system.start_worker("-c", "2", "-P", "threads")
+
+        assert isinstance(get(early), WorkerLostError)
+        assert (notes(journal), wait_for(lambda: notes(errors))) == (["started"], ["WorkerLostError"])
+        assert (get(late), notes(late_journal)) == ("finished", ["started", "started"])

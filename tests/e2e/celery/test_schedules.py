@@ -1,0 +1,92 @@
+"""`beat_schedule` becomes schedulers that fire when Celery's own schedules would."""
+
+import random
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from celery import Celery
+from celery.schedules import crontab
+
+from anvilmq import Job
+from anvilmq.contrib.celery import _schedules
+from tests.e2e.celery.systems import APP, System, wait_for
+from tests.e2e.celery.tasks import notes
+
+pytestmark = pytest.mark.xdist_group("redis")
+
+START = datetime(2031, 1, 10, 12, 34, tzinfo=UTC)
+
+
+@pytest.fixture(scope="module")
+def system(tmp_path_factory):
+    with System("anvilmq", tmp_path_factory.mktemp("schedules")) as system:
+        yield system
+
+
+def celery_times(fields, app, count):
+    """Ask Celery for each next run. It cannot be asked about a time without replacing its clock."""
+    moment = START
+    for _ in range(count):
+        local = moment.astimezone(app.timezone)
+        last, delta, _ = crontab(**fields, app=app, nowfun=lambda local=local: local).remaining_delta(local)
+        yield (moment := (last + delta).astimezone(UTC))
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_generated_crontabs_fire_at_the_same_times(system, seed, monkeypatch):
+    rng, app = random.Random(seed), Celery("shop", broker="anvilmq://", set_as_current=False)
+    app.conf.timezone = rng.choice(["UTC", "Europe/Paris", "America/New_York", "Asia/Kolkata"])
+    fields = {
+        "minute": rng.choice(["0", "*/20", "5,35", "58-59"]),
+        "hour": rng.choice(["22", "0", "9-11", "4,16"]),
+        "day_of_month": rng.choice(["*", "1-7", "8-14,22-28", "13", "10-20", "*/2"]),
+        "day_of_week": rng.choice(["*", "sat", "mon-fri", "sun,wed"]),
+        "month_of_year": rng.choice(["*", "*", "*/3", "3,10-11"]),
+    }
+    app.conf.beat_schedule = {"entry": {"task": "remote", "schedule": (schedule := crontab(**fields, app=app))}}
+    calls, fired, after = [], [], START
+    monkeypatch.setattr(app, "send_task", lambda *_, **__: calls.append(None))
+    while len(fired) < 8:
+        for after in system.anvil.preview_sync(**_schedules.timing(schedule), after=after, count=50).ticks:  # noqa: B020
+            calls.clear()
+            _schedules.call(app, Job.stub(tick_at_ms=int(after.timestamp() * 1_000)), "entry")
+            fired += [after] * len(calls)
+
+    assert fired[:8] == list(celery_times(fields, app, 8)), fields
+
+
+def test_the_first_saturday_needs_no_check_in_the_worker():
+    schedule = crontab(minute=0, hour=22, day_of_month="1-7", day_of_week="sat", app=Celery(set_as_current=False))
+    assert _schedules.timing(schedule) == {"cron": "0 22 * * 6#1", "time_zone": "UTC"}
+
+
+def test_beat_stores_the_schedulers_and_workers_run_and_prune_them(system, journal):
+    entry = {"task": "record", "schedule": 0.5, "args": [journal], "kwargs": {"value": 7}}
+    schedule = {
+        "every moment": entry | {"options": {"queue": "mail", "expires": 600}},
+        "old": entry | {"schedule": 9e6},
+    }
+    beat = system.run("celery", "-A", APP, "beat", "-s", f"{journal}.beat", beat_schedule=schedule)
+    assert (beat.returncode, beat.stdout.splitlines()[-1]) == (
+        0,
+        "AnvilMQ runs the 3 schedules, so `celery beat` can exit.",
+    )
+
+    del schedule["old"]
+    system.start_worker("-P", "threads", beat_schedule=schedule)
+    assert wait_for(lambda: notes(journal))[0]["value"] == 7
+    cleanup, own = system.anvil.schedules_sync()
+    assert (cleanup.name, cleanup.cron) == ("celery.shop:celery.backend_cleanup", "0 4 * * *")
+    assert (own.queue, own.every) == ("mail", timedelta(seconds=0.5))
+    (job, *_) = wait_for(lambda: system.anvil.queue("mail").jobs_sync(states=["completed"]))
+    assert (job.name, job.scheduler, job.result) == ("record", own.name, "7")
+    assert system.app.AsyncResult(job.payload["id"]).result == 7
+
+
+def test_beat_stays_if_an_entry_has_its_own_rules():
+    class Holidays(crontab):
+        pass
+
+    app = Celery(broker="anvilmq://", set_as_current=False)
+    app.conf.beat_schedule = {"holidays": {"task": "add", "schedule": Holidays()}}
+    assert _schedules.reason_to_keep_beat(app) == "no scheduler can express the entry 'holidays'"

@@ -1,0 +1,32 @@
+"""Follow the Kubernetes tutorial on the test cluster."""
+
+import shutil
+import sys
+from pathlib import Path
+
+from tests.e2e.docs import snippets
+from tools.cluster import settings
+
+PAGE = "docs/tutorial/kubernetes.md"
+_PROGRAMS = Path(sys.executable).parent
+
+
+def follow(directory, namespace, image, programs=_PROGRAMS):
+    """Run each step after the installation, with a local image in place of BusyBox.
+
+    `programs` is the directory of the kubectl plugin.
+    """
+    kubeconfig = shutil.copy(settings.KUBECONFIG, directory / "kubeconfig")
+    variables = directory / "variables.sh"
+    variables.write_text(f"PATH={programs}:{settings.PROGRAMS / 'bin'}:$PATH\n")
+    with snippets.Shell(directory, {"KUBECONFIG": str(kubeconfig), "BASH_ENV": str(variables)}, timeout_s=300) as shell:
+        shell.type(snippets.Command(f"kubectl config set-context --current --namespace={namespace}", "…"))
+        for snippet in snippets.read(PAGE, "## 2."):
+            if snippet.title:
+                shell.write(snippet._replace(text=snippet.text.replace("busybox:1.37", image)))
+                continue
+            for command in snippets.commands(snippet):
+                # Each command has its own shell, so save the variables that it sets.
+                name, is_assignment, _ = command.line.partition("=$(")
+                save = f" && declare -p {name} >> {variables}" if is_assignment else ""
+                shell.type(command._replace(line=command.line + save))

@@ -1,0 +1,56 @@
+"""FlowTemplates with clean-up steps, nested templates and warnings."""
+
+import pytest
+
+from anvilmq.admin import Admin
+from anvilmq_broker.domain.flows import conditions as broker_conditions
+from anvilmq_operator import conditions
+from tests.unit.operator_.test_runs import COMPLETE, RUN, apply, make_graph, make_run, poll, resync, work
+
+JOB = {"queue": "reports", "name": "load"}
+TEMPLATE = ("FlowTemplate", "import")
+
+
+@pytest.fixture(autouse=True)
+async def admin(harness):
+    await harness.broker_ready()
+    return Admin(harness.link._loopback)
+
+
+def graph(steps, name="import", **spec):
+    template = make_graph(steps)
+    return template | {"metadata": {"name": name}, "spec": template["spec"] | spec}
+
+
+async def test_an_error_in_a_clean_up_step_names_its_field(harness):
+    await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB}], **{"finally": [{"name": "a", "job": JOB}]}))
+    assert "spec.finally[0].name: in step 'a'" in conditions.find(harness.status(*TEMPLATE), "Ready")["message"]
+
+
+async def test_a_template_waits_for_the_template_that_it_runs(harness, admin):
+    await apply(harness, "FlowTemplate", graph([{"name": "a", "template": {"name": "inner", "params": {"n": 1}}}]))
+    ready = conditions.find(harness.status(*TEMPLATE), "Ready")
+    assert ready["reason"] == "TemplateNotReady"
+    assert ready["message"].startswith("spec.steps[0].template: in step 'a', flow template 'inner' not found")
+    await apply(harness, "FlowTemplate", graph([{"name": "b", "job": JOB}], "inner"))
+    await resync(harness)
+    assert harness.reason(*TEMPLATE) == "Applied"
+    await apply(harness, "FlowRun", make_run())
+    await work(admin, COMPLETE)
+    assert (await poll(harness))["status"] == "True"
+    assert harness.status(*RUN)["steps"][0]["state"] == "Succeeded"
+
+
+async def test_the_status_warns_of_a_condition_that_an_earlier_release_accepted(harness, monkeypatch):
+    steps = [{"name": "a", "job": JOB, "when": {"value": "$(params.n)", "in": [True]}}]
+    with monkeypatch.context() as earlier:
+        earlier.setattr(broker_conditions, "impossible", lambda _: iter(()))
+        earlier.setattr("anvilmq_operator.plan.definition._has_conditions", lambda _: False)
+        await apply(harness, "FlowTemplate", graph(steps))
+    assert "warnings" not in harness.status(*TEMPLATE)
+    await harness.converge(*TEMPLATE)
+    (warning,) = harness.status(*TEMPLATE)["warnings"]
+    assert warning.startswith("spec.steps[0].when.in: in step 'a', the comparison can never match")
+    assert harness.reason(*TEMPLATE) == "Applied"
+    await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB}]))
+    assert "warnings" not in harness.status(*TEMPLATE)
