@@ -1,4 +1,4 @@
-"""Metrics for the results of each scheduler's runs, and for blocked jobs."""
+"""Metrics for the results of each scheduler's runs, and for blocked jobs and waiting approvals."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ from anvilmq_broker.metrics import Gauge, Snapshot
 from anvilmq_broker.store.protocol import Store
 
 MAX_SCHEDULERS: Final = 500
+MAX_APPROVALS: Final = 1_000
 
 
 def snapshot(store: Store) -> Snapshot:
-    """Return gauges for a bounded number of schedulers and blocked jobs."""
+    """Return gauges for a bounded number of schedulers, blocked jobs and approvals."""
     successes = Gauge(
         "anvilmq_scheduler_last_success_timestamp_seconds",
         "Unix time at which a run last completed, or 0 if none has. Reported for the 500 oldest schedulers.",
@@ -38,4 +39,9 @@ def snapshot(store: Store) -> Snapshot:
     )
     for queue, count in Counter(item.queue for item in store.blocked_jobs()).items():
         blocked.set(count, (queue,))
-    return [successes.family(), failures.family(), overdue.family(), blocked.family()]
+    approvals = Gauge(
+        "anvilmq_approvals_waiting", "Steps that are waiting for approval, up to 1,000 in total.", "queue"
+    )
+    for queue, count in store.approval_counts(MAX_APPROVALS).items():
+        approvals.set(count, (queue,))
+    return [gauge.family() for gauge in (successes, failures, overdue, blocked, approvals)]

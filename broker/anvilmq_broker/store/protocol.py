@@ -429,6 +429,9 @@ class Store(Protocol):
     def blocked_jobs(self, low: int = 0, high: int = 2**53 - 1) -> list[Blocked]:
         """Return up to MAX_BLOCKED_JOBS blocked jobs in a range of job numbers, oldest first."""
 
+    def approval_counts(self, limit: int) -> dict[str, int]:
+        """Return the number of waiting approvals in each queue, up to `limit` in total."""
+
     def queue_controls(self) -> dict[str, QueueControls]:
         """Return the committed settings, pauses and owner of every queue, without querying the database."""
 

@@ -21,7 +21,7 @@ from anvilmq_broker.store.batch import SqlBatch
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.handlers.schedulers import definitions
-from anvilmq_broker.store.queries import conflicts, exports, group_queries, job_queries, routing
+from anvilmq_broker.store.queries import approval_queries, conflicts, exports, group_queries, job_queries, routing
 
 
 class SqlStore:
@@ -117,6 +117,9 @@ class SqlStore:
             Blocked(JobRef(number, created_ms), self.cache.queue_names[queue_id], scheduler or "", *details)
             for number, created_ms, queue_id, scheduler, *details in rows
         ]
+
+    def approval_counts(self, limit: int) -> dict[str, int]:
+        return approval_queries.count_by_queue(self.cache, self._require_open(), limit)
 
     def queue_controls(self) -> dict[str, QueueControls]:
         return {name: queue.controls for name, queue in self.cache.queues.items()}

@@ -11,6 +11,7 @@ from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.flows import CancelFlow, GetFlow, GetFlows, ListFlows, MergeFlow, RetryFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, RetryJob
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.engine import scheduler_metrics
 from tests.support import bundles
 from tests.support.graphs import add_graph, compiled_nodes, step, store_template
 from tests.support.rules import rule
@@ -53,6 +54,18 @@ def test_an_approval_shows_the_results_before_it_and_the_payloads_after_it(store
     assert [(one.name, json.loads(one.data)) for one in approval.inputs] == [("plan", {"changes": 3})]
     payload = {"version": "1.2", "note": "$(steps.approve.result)"}
     assert [(one.name, json.loads(one.data)) for one in approval.next_steps] == [("deploy", payload)]
+
+
+def test_a_metric_counts_the_waiting_approvals_of_each_queue(store):
+    def reported():
+        families = {family.name: family for family in scheduler_metrics.snapshot(store.store)}
+        return {tuple(sample.labels): sample.value for sample in families["anvilmq_approvals_waiting"].samples}
+
+    graph = release(store)
+    gates(store, 2, "bank")
+    assert reported() == {(bundles.QUEUE,): 1, ("bank",): 2}
+    decide(graph, approved=True)
+    assert reported() == {("bank",): 2}
 
 
 def test_large_data_and_the_data_of_other_queues_are_omitted(store):

@@ -70,6 +70,12 @@ def waiting_roots(db: Database, before: int) -> Iterator[Row]:
         before, *_ = rows[-1]
 
 
+def count_by_queue(cache: Cache, db: Database, limit: int) -> Counter[str]:
+    """Count the newest waiting approvals, up to `limit` in total."""
+    rows = db.run("waiting_approvals", MAX_JOB_NUMBER, 0, 0, 0, limit)
+    return Counter(cache.queue_names[queue_id] for _, _, queue_id, info in rows if approval_rows.is_approval(info))
+
+
 def with_counts(db: Database, roots: list[JobRecord]) -> list[JobRecord]:
     """Return the roots of flows, each with its number of waiting approvals."""
     graphs = [root.number for root in roots if not root.finished_at_ms]
