@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from anvilmq import durations
 from anvilmq._codec import option_values
-from anvilmq._jobs import scheduled_flows
+from anvilmq._jobs import flow_templates, scheduled_flows
 from anvilmq._jobs.specs import Spec, not_a_spec_error
 from anvilmq._producer.client import Client
 from anvilmq._transport import features
@@ -223,7 +223,9 @@ async def upsert(
     if root is None or not isinstance(spec, Spec):
         return await _upsert(client, name, build_spec(spec, options), dry_run=dry_run)
     # Check the scheduler with only one job first, so that a rejected call does not replace the stored flow.
-    checked = await _upsert(client, name, build_spec(replace(spec, children={}), options), dry_run=True)
+    trial = build_spec(replace(spec, children={}), options)
+    trial.job.queue = trial.job.queue or await flow_templates.find_queue(client, root)
+    checked = await _upsert(client, name, trial, dry_run=True)
     changed = await scheduled_flows.store(client, name, root, dry_run=dry_run)
     template = scheduled_flows.template_name(name)
     if dry_run and changed:

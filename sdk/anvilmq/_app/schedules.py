@@ -55,10 +55,10 @@ class ScheduleCalls(AppConnection):
     def _schedule(self, name: str, flow: Flow | str, options: ScheduleOptions) -> Reply[Scheduler]:
         if isinstance(flow, Graph | Pipeline):
             # The scheduler is checked with a plain job in the flow's queue, because a step has more options.
-            queue = next((spec.wire.queue for spec in flow_plans.plan(flow).specs), "default")
+            queue = next((spec.wire.queue for spec in flow_plans.plan(flow).specs), "")
             job = types_pb2.JobSpec(queue=queue, name=flow.name)
             plain = Spec(
-                self._ref_of(types_pb2.Job(queue=queue, name=flow.name, jobless=True)),
+                self._ref_of(types_pb2.Job(queue=queue or "default", name=flow.name, jobless=True)),
                 EncodedJob(job.SerializeToString(), b""),
                 0,
             )

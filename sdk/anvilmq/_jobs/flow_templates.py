@@ -37,6 +37,17 @@ async def store(client: Client, template: pb.FlowTemplate, *, dry_run: bool = Fa
     return (await client.call(pb.UpsertFlowTemplateResponse, request)).outcome != types_pb2.UPSERT_OUTCOME_UNCHANGED
 
 
+async def find_queue(client: Client, root: types_pb2.FlowNode) -> str:
+    """Return the queue of a flow's root. A graph without jobs of its own has the queue of its first template."""
+    if not root.HasField("graph"):
+        return root.job.queue
+    steps = (*root.graph.steps, *root.graph.finally_steps)
+    if queue := next((step.job.queue for step in steps if step.HasField("job")), ""):
+        return queue
+    request = pb.GetFlowTemplateRequest(name=next(step.template.name for step in steps if step.HasField("template")))
+    return await find_queue(client, (await client.call(pb.GetFlowTemplateResponse, request)).template.root)
+
+
 def _parameter(name: str, value: Any) -> pb.FlowParameter:
     is_required = isinstance(value, type)
     if (kind := _TYPES.get(value if is_required else type(value))) is None:

@@ -7,6 +7,7 @@ import pytest
 from anvilmq import Graph, Job, errors, testing
 from anvilmq.graphs import Template, flow_errors, flow_state, item, param
 from anvilmq_broker.gateway import features
+from anvilmq_broker.gateway.auth.tokens import Caller
 from tests.unit.sdk.test_graphs import Jobs
 
 
@@ -55,6 +56,23 @@ async def test_a_graph_can_consist_of_graph_and_tree_templates(jobs):
         await jobs.app.schedule("nightly", graph_without_key(), cron="@daily")
         assert await (await jobs.app.trigger("nightly")).result() == {"one": {"double": 14}}
     assert jobs.echoed == ["completed"] * 3
+
+
+async def test_scheduling_a_graph_of_templates_needs_only_the_queues_of_those_templates(jobs, monkeypatch):
+    checked, require = set(), Caller.require
+
+    def record(caller, scopes, *queues):
+        checked.update(queues)
+        return require(caller, scopes, *queues)
+
+    monkeypatch.setattr(Caller, "require", record)
+    outer = Graph()
+    outer.step("inner", Template("inner"))
+    async with testing.env(jobs.app):
+        await jobs.app.store_template("doubling", doubling(jobs, param("n")), parameters={"n": int})
+        await jobs.app.store_template("inner", graph_without_key())
+        await jobs.app.schedule("nightly", outer, cron="@daily")
+    assert checked == {jobs.double.queue, jobs.echo.queue}
 
 
 def graph_without_key():
