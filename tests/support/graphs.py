@@ -13,7 +13,7 @@ from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, FlowTree, GetFlow, ListFlows, NewNode
-from anvilmq_broker.domain.messages.jobs import DeleteJob, JobRecord, RetryJob
+from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, JobRecord, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.messages.templates import DeleteTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.state import FinishReason
@@ -178,6 +178,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
         store.settle(bundles.complete(store.start("graphs"), b"1"))
     yield "run a nested template"
     store.send(RetryJob(graph["each"]))
+    store.send(CancelJob(graph["each"]))
     store.send(DeleteJob(graph.ref, force=True))
     store.send(DeleteTemplate("nested"))
     yield "retry and delete a nested template"

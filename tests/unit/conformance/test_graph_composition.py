@@ -8,7 +8,7 @@ from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.attempts import ErrorInfo
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.flows import AddFlows, CancelFlow, GetFlow, NewNode, RetryFlow
-from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
+from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, RetryJob
 from anvilmq_broker.domain.messages.templates import DeleteTemplate, RunTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.state import FinishReason
 from tests.support import bundles, graphs
@@ -32,6 +32,18 @@ def test_clean_up_reads_the_errors_and_its_own_failure_is_reported_beside_them(s
     root = flow.job("")
     assert root.finish_reason == FinishReason.CLEANUP_FAILED
     assert root.finish_message == f"step 'a' failed: {error}; clean-up step 'drop' failed"
+
+
+@rule("9.11")
+def test_clean_up_waits_for_the_items_of_a_loop_that_was_cancelled_alone(store):
+    flow = add_graph(store, step("each", for_each=[1, 2]), finally_steps=[REPORT])
+    running = flow.start("each")
+    store.send(CancelJob(flow["each"]))
+    assert not flow.job("each").finished_at_ms
+    assert flow.states()["report"] == "waiting_children"
+    store.settle_one(bundles.fail(running))
+    assert flow.states()["each"] == "cancelled"
+    assert flow.complete("report")[0] == "failed"
 
 
 @rule("9.11")

@@ -105,7 +105,8 @@ class Run:
         self.store.send(
             CancelJob(ref, force=force) if path or self.rng.random() < 0.5 else CancelFlow(ref, force=force)
         )
-        self.nodes[path].cancel(force=force)
+        owes_cleanup = any(node.step.cleanup and not node.finished for node in self.nodes.values())
+        self.nodes[path].cancel(force=force, is_awaited=owes_cleanup)
 
     def time_out(self):
         if (path := self.pick(lambda node: node.status == "started" and node.has_timer)) is not None:

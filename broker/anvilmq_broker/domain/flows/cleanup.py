@@ -21,13 +21,14 @@ DEADLINE_EXCEEDED = "the flow exceeded its time limit"
 CLEANUP_TIMED_OUT = "clean-up exceeded its time limit"
 
 
-def spare(jobs: Sequence[Job], parents: Mapping[int, int], target: int) -> tuple[set[int], set[int]]:
+def spare(jobs: Sequence[Job], parents: Mapping[int, int], target: int, owing: set[int]) -> tuple[set[int], set[int]]:
     """Return the jobs that a cancellation leaves alone, and the nodes without a job that must wait for them.
 
     Args:
         jobs: The jobs to cancel, parents first.
         parents: The parent of each job, by number.
         target: A job that was named in the request, and is cancelled even if it is a clean-up step.
+        owing: The numbers of the flows that have an unfinished clean-up step.
     """
     spared, waiting = set[int](), set[int]()
     for job in jobs:
@@ -38,9 +39,12 @@ def spare(jobs: Sequence[Job], parents: Mapping[int, int], target: int) -> tuple
         if not job.terminal and not job.called and (job.number in spared or (job.is_jobless and job.number in waiting)):
             waiting.add(parents.get(job.number, 0))
     waiting &= {job.number for job in jobs if job.is_jobless}
+    numbers = {job.number for job in jobs}
     for job in jobs:
         # Clean-up must not start while the items or steps of a node before it are still stopping.
-        if job.is_jobless and job.pending > 1 and not job.called and parents.get(job.number) in waiting:
+        parent = parents.get(job.number)
+        is_awaited = parent in waiting if parent in numbers else job.flow is not None and job.flow.number in owing
+        if is_awaited and job.is_jobless and job.pending > 1 and not job.called:
             waiting.add(job.number)
     return spared, waiting - spared
 

@@ -124,6 +124,14 @@ SELECT s.job_id, s.graph_id FROM rows CROSS JOIN graph_steps AS s ON s.job_id = 
 -- params: flow_id int, name text
 SELECT job_id, info, graph_id FROM graph_steps WHERE flow_id = :flow_id AND name = :name;
 
+-- name: flows_with_cleanup
+-- List those of the flows that have an unfinished clean-up step.
+-- each: flow_id int
+SELECT :flow_id FROM rows WHERE (
+    SELECT j.id FROM graph_steps AS s CROSS JOIN jobs AS j ON j.id = s.job_id
+    WHERE s.flow_id = :flow_id AND s.cleanup <> 0 AND j.state + 0 < COMPLETED LIMIT 1
+) IS NOT NULL;
+
 -- name: graph_step_info
 -- Get the name and summary of a step.
 -- params: job_id int

@@ -61,7 +61,7 @@ def cancel_all(
     """
     changes = saving.ChangeBuffer(tx, jobs)
     cancelled, signalled, interrupts = 0, 0, list[Effect]()
-    spared, waiting = (set[int](), dict[int, int]()) if force else _spare_cleanup(tx, jobs, target)
+    spared, waiting = (set[int](), dict[int, int]()) if force else _spare_cleanup(tx, jobs, target, timed_out=timed_out)
     for job in (job for job in jobs if job.number not in spared):
         # Cancelling an earlier node may have changed this one.
         current, caused_by = changes.jobs[job.number], causes[job.number] if causes else None
@@ -87,12 +87,17 @@ def cancel_all(
     return cancelled, signalled, changes.write() + interrupts
 
 
-def _spare_cleanup(tx: Transaction, jobs: Sequence[Job], target: int) -> tuple[set[int], dict[int, int]]:
+def _spare_cleanup(
+    tx: Transaction, jobs: Sequence[Job], target: int, *, timed_out: bool
+) -> tuple[set[int], dict[int, int]]:
     """Return the jobs that belong to clean-up, and the time limit of each node that must wait for them."""
-    if not any(job.graph_flags & CLEANUP and not job.terminal for job in jobs):
+    # A node without clean-up of its own waits with no time limit, which would defeat its deadline.
+    busy = {job.flow.number for job in jobs if job.flow and job.is_jobless and job.pending > 1 and not timed_out}
+    owing = {flow for (flow,) in tx.db.run_each("flows_with_cleanup", sorted(busy))} if busy else set[int]()
+    if not owing and not any(job.graph_flags & CLEANUP and not job.terminal for job in jobs):
         return set(), {}
     edges = tx.db.run_each("ancestor_edges", [job.number for job in jobs if job.level > 1])
-    spared, waiting = cleanup.spare(jobs, {child: parent for parent, child, *_ in edges}, target)
+    spared, waiting = cleanup.spare(jobs, {child: parent for parent, child, *_ in edges}, target, owing)
     definitions = graph_rows.definitions(tx.db, sorted(waiting)) if waiting else {}
     return spared, {number: graph.step_of(node).cleanup_limit_ms for number, node in definitions.items()}
 
