@@ -1,5 +1,6 @@
 """Global pytest configuration. A skipped test fails the run."""
 
+import gc
 import signal
 import sys
 
@@ -17,6 +18,11 @@ providers.is_local_module_file = lambda _path: False
 def pytest_configure() -> None:
     """Restore SIGINT for tests and their subprocesses, because shells ignore it in background jobs."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector from examining every module and test again and again."""
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)

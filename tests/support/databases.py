@@ -1,12 +1,13 @@
 """Creates empty databases of every supported kind."""
 
+import functools
 import os
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from anvilmq_broker.store.db.libsql import drivers
+from anvilmq_broker.store.db.libsql import drivers, volume
 from anvilmq_broker.store.db.libsql.database import FileDatabase
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.db.sqlite.memory import MemoryDatabase
@@ -31,4 +32,22 @@ def temporary(kind: str) -> Iterator[Callable[[], Database]]:
     else:
         connect = {"libsql": drivers.connect, "sqlite3": StdlibConnection}[kind]
         with tempfile.TemporaryDirectory(prefix="anvilmq-") as directory:
+            skip_migrations(Path(directory))
             yield lambda: FileDatabase(Path(directory), durability="relaxed", connect=connect)
+
+
+def skip_migrations(data_dir: Path) -> None:
+    """Put an empty database with the current schema in a new data directory, which is much faster than migrating."""
+    path = data_dir / volume.DATABASE
+    if not path.parent.exists():
+        volume.prepare(data_dir)
+        path.write_bytes(_migrated_file())
+
+
+@functools.cache
+def _migrated_file() -> bytes:
+    with tempfile.TemporaryDirectory(prefix="anvilmq-") as directory:
+        database = FileDatabase(Path(directory), durability="relaxed")
+        database.open()
+        database.close()
+        return Path(directory, volume.DATABASE).read_bytes()

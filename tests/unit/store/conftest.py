@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.store.store import SqlStore
+from tests.support import databases
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver, file_store
@@ -45,5 +46,6 @@ def open_store(data_dir: Path, rng: SeededRandom, clock: FakeClock) -> Iterator[
 
 
 @pytest.fixture
-def store(open_store: OpenStore, clock: FakeClock) -> StoreDriver:
+def store(open_store: OpenStore, clock: FakeClock, data_dir: Path) -> StoreDriver:
+    databases.skip_migrations(data_dir)
     return StoreDriver(open_store, clock)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import functools
 import weakref
 from collections.abc import Callable
 
@@ -18,5 +20,18 @@ class MemoryDatabase(SqliteDatabase):
         self.execute("PRAGMA foreign_keys = ON")
         weakref.finalize(self, self.connection.close)
 
+    def open(self) -> int:
+        # Applications open one for each of their tests, and copying the schema is much faster than migrating.
+        if isinstance(self.connection, StdlibConnection) and self.schema_version() == 0:
+            _migrated().copy_to(self.connection)
+        return super().open()
+
     def close(self) -> None:
         self.rollback()
+
+
+@functools.cache
+def _migrated() -> StdlibConnection:
+    SqliteDatabase(connection := StdlibConnection(":memory:")).open()
+    atexit.register(connection.close)
+    return connection

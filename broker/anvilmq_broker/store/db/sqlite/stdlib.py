@@ -53,6 +53,10 @@ class StdlibConnection(Connection):
         except sqlite3.Error as error:
             raise translate(error) from error
 
+    def copy_to(self, target: StdlibConnection) -> None:
+        """Replace the target's database with a copy of this one."""
+        self._inner.backup(target._inner)
+
     def _connect(self, path: str) -> sqlite3.Connection:
         if sqlite3.sqlite_version_info < MIN_SQLITE_VERSION:
             raise StartupError(
