@@ -292,11 +292,11 @@ def test_successive_claims_preserve_priority_and_arrival_order(store: StoreDrive
 def test_progress_does_not_write_the_payload_again(store: StoreDriver, data_dir: Path) -> None:
     store.add_one(data=b"x" * (1 << 20))
     lease = bundles.lease(store.start())
-    store.clock.advance(1_000)
-    store.store.maintain(idle=True)
+    log = data_dir / "db" / "anvilmq.db-wal"
+    before = log.stat().st_size
     for n in range(10):
         store.send(Report(lease, str(n)))
-    assert (data_dir / "db" / "anvilmq.db-wal").stat().st_size < 1 << 20
+    assert 0 < log.stat().st_size - before < 1 << 20
 
 
 def test_finished_batch_is_freed_without_garbage_collection(store: StoreDriver) -> None:

@@ -113,7 +113,8 @@ def recorded(store: SqlStore) -> list[str]:
 
 def test_adds_require_minimum_free_space(store_with_ballast: StoreDriver, space: Space) -> None:
     assert store_with_ballast.store.accepts_adds()
-    space.free = volume.floor_bytes(space.total) - 1
+    _, reusable = maintenance.page_usage(store_with_ballast.store.database.connection)
+    space.free = volume.floor_bytes(space.total) - reusable - 1
     store_with_ballast.clock.advance(1_000)
     assert not store_with_ballast.store.accepts_adds()
     space.free += 1

@@ -43,7 +43,9 @@ STEPS = [
     {"name": "b", "job": LIFO, "depends_on": ["a"], "run_if": "RUN_IF_FINISHED", "for_each_json": "[1]", "parallelism": 2},
     {"name": "c", "signal": {"timeout_ms": 5}, "when": {"value_json": '"$(params.p)"', "in_json": ["1"]}},
     {"name": "d", "job": PLAIN, "when": {"value_json": '"$(params.p)"', "not_in_json": ["1"]}},
+    {"name": "e", "template": {"name": "stored", "parameters_json": '{"p":1}'}, "for_each_json": "[1]", "max_failures": 0},
 ]  # fmt: skip
+CLEAN_UP = {"finally_steps": [{"name": "f", "job": PLAIN}], "timeout_ms": 1_500, "finally_timeout_ms": 2_500}
 PARAMETER = {"name": "p", "type": "PARAMETER_TYPE_INTEGER", "default_json": "1", "description": "d", "enum_json": ["1"]}
 CHILDREN = [
     {"job": NODE_JOB, "key": "a", "on_failure": "CHILD_FAILURE_POLICY_FAIL_PARENT"},
@@ -54,7 +56,7 @@ TEMPLATES = [
     {"description": "d", "root": {"job": PLAIN, "children": CHILDREN}},
     {
         "parameters": [PARAMETER],
-        "root": {"graph": {"steps": STEPS, "name": "g", "labels": {"l": "1"}, "policy": POLICY}},
+        "root": {"graph": {"steps": STEPS, "name": "g", "labels": {"l": "1"}, "policy": POLICY, **CLEAN_UP}},
     },
 ]
 BOUNDS = {"start_at_ms": 1, "end_at_ms": 4_000_000_000_000, "limit": 3, "jitter_ms": 4}
@@ -97,7 +99,7 @@ DEFINITIONS = {
 NEVER_STORED = {"JobSpec.deduplication", "JobSpec.history", "JobSpec.run_at_ms", "JobSpec.expires_at_ms"}
 EXEMPT = {
     "flow template": NEVER_STORED
-    | {"Graph.idempotency_key", "Graph.idempotency_mode"}
+    | {"Graph.idempotency_key", "Graph.idempotency_mode", "FlowNode.template"}
     | {
         f"FlowTemplate.{name}"
         for name in ("owner", "content_hash", "warnings", "node_count", "created_at_ms", "updated_at_ms")
