@@ -344,7 +344,8 @@ def name_conflict(name: str, holder: Owner | None, field: str = "scheduler.name"
 
 
 def template_not_found(name: str, field: str = "name") -> Rejection:
-    return Rejection("TEMPLATE_NOT_FOUND", f"flow template {name!r} not found; create it first", field, {"name": name})
+    message = f"flow template {name!r} not found; create it first with `anvilmq flow template apply` or a FlowTemplate"
+    return Rejection("TEMPLATE_NOT_FOUND", message, field, {"name": name})
 
 
 def template_in_use(name: str, scheduler: str) -> Rejection:

@@ -88,7 +88,7 @@ def job_not_found(job_id: str) -> Rejected:
     return Rejected(
         Rejection(
             "JOB_NOT_FOUND",
-            f"job {job_id!r} not found; use the ID exactly as the broker returned it",
+            f"job {job_id!r} not found; use the ID exactly as the broker returned it, or find a custom ID with `anvilmq job list --search`",
             metadata={"job_id": job_id},
         )
     )

@@ -139,7 +139,7 @@ def skip_for_condition(
         raise SubstitutionError(
             f"its condition cannot be evaluated, because {shown} has another type than [{', '.join(when.options)}]"
         )
-    relation = "is one of" if when.negated else "is not one of"
+    relation = "is one of the excluded values" if when.negated else "is not one of"
     return _skip(job, FinishReason.CONDITION_NOT_MET, f"{shown} {relation} [{', '.join(when.options)}]", now_ms)
 
 

@@ -91,7 +91,7 @@ async def approve(
     from anvilmq.cli.operations import step_lookup
     from anvilmq_proto.v1.job_service_pb2 import SignalJobRequest
 
-    value = values.payload("--data", data, values.JSON_TYPE, cli.terminal)
+    value = b"" if data is None else values.json_text("--data", data, cli.terminal)
     async with cli.admin() as admin:
         root = (await step_lookup.fetch(admin, flow_id)).root
         name = step or step_lookup.awaiting_signal(root)

@@ -72,7 +72,8 @@ async def _send(
 
     if (queue is None) != (name is None):
         raise exits.UsageError("--name" if name is None else "--queue", "is required to find a job by its key")
-    request = SignalJobRequest(name=signal_name, value=values.payload("--data", data, values.JSON_TYPE, cli.terminal))
+    value = b"" if data is None else values.json_text("--data", data, cli.terminal)
+    request = SignalJobRequest(name=signal_name, value=value)
     request.message_id = message_id
     if queue is None:
         request.job_id = target

@@ -6,6 +6,7 @@ command prints. Every function here raises ManifestError for invalid input.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection
 from functools import cache
 from typing import Any, Final, TypeVar
@@ -21,6 +22,19 @@ from anvilmq.manifests.specs import JobTemplate, ManifestError, When
 from anvilmq_proto.v1.types_pb2 import JobSpec
 
 API_VERSION: Final = "anvilmq.io/v1alpha1"
+_WORDING: Final = (
+    (r"^Object missing required field `(.*)`", r"missing required field '\1'; add it"),
+    (r"^Expected `\w+` >=", "must be at least"),
+    (r"^Expected `\w+` <=", "must be at most"),
+    (r"^Expected (`\w+)(?: \| null)?`, got", r"must be \1`, got"),
+    ("`int`", "a whole number"),
+    ("`float`", "a number"),
+    ("`str`", "a string"),
+    ("`bool`", "a boolean"),
+    ("`array`", "a list"),
+    ("`object`", "a mapping"),
+)
+"""Turns msgspec's messages into the terms of YAML."""
 
 T = TypeVar("T")
 M = TypeVar("M", bound=Message)
@@ -68,6 +82,8 @@ def decode(value: Any, spec_type: type[T], path: str = "") -> T:
         return msgspec.convert(_normalize(value, _type_info(spec_type), path), spec_type)
     except msgspec.ValidationError as error:
         message, _, subpath = str(error).partition(" - at `$")
+        for pattern, replacement in _WORDING:
+            message = re.sub(pattern, replacement, message)
         raise _error_at(path + subpath.rstrip("`"), message) from error
 
 

@@ -76,7 +76,8 @@ def json_text(flag: str, text: str, terminal: Terminal) -> bytes:
     """Read and validate JSON from the value itself, from @FILE or from stdin (-)."""
     source, data = _read(flag, text, terminal)
     data = data.removeprefix(BOM_UTF8)
-    _check_json(flag, data, source, "check your shell quoting" if source == _INLINE_SOURCE else "")
+    advice = "check your shell quoting, and note that JSON strings need double quotes"
+    _check_json(flag, data, source, advice if source == _INLINE_SOURCE else "")
     return data
 
 

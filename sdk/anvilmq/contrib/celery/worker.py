@@ -158,7 +158,7 @@ def _find(path: str) -> Any:
     try:
         celery = find_app(path, imp=import_from_cwd)
     except (ModuleNotFoundError, AttributeError) as error:
-        if error.name not in (*re.split("[.:]", path), path.partition(":")[0], "celery"):
+        if error.name not in (*re.split("[.:]", path), path, path.partition(":")[0], "celery"):
             raise  # The app's own code is at fault, and its traceback shows where.
         raise Unsupported(f"--app: {error}. Name the module that creates the app, as for `celery -A`.") from error
     if not isinstance(celery, Celery):

@@ -164,7 +164,7 @@ def test_params_object_is_validated_and_sent_verbatim(shell, broker):
     assert "must be a JSON object" in shell.run("flow", "run", "import", "--params", "[1]").err
     typed = shell.run("flow", "run", "import", "--params", "{n: 5}").err
     assert typed.startswith("error: --params: the value is not valid JSON")
-    assert typed.endswith("; check your shell quoting\n")
+    assert "; check your shell quoting" in typed
     assert "quoting" not in shell.run("flow", "run", "import", "--params", "-", stdin="{n: 5}").err
 
 

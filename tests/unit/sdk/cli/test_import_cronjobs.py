@@ -216,7 +216,7 @@ def test_unusable_input_is_rejected_with_its_cause(shell, data, message):
         (cronjob(schedule="0 25 * * *"), "spec.schedule: hour '25'"),
         (cronjob(timeZone="Europe/Berln"), "spec.timeZone: unknown time zone"),
         (cronjob(concurrencyPolicy="forbid"), "spec.concurrencyPolicy: must be one of Allow, Forbid, Replace"),
-        (cronjob(job={"backoffLimit": "2"}), "spec.jobTemplate.spec.backoffLimit: Expected `int`"),
+        (cronjob(job={"backoffLimit": "2"}), "spec.jobTemplate.spec.backoffLimit: must be a whole number"),
         (cronjob(pod={"containers": [{"name": "main"}]}), "template.spec.containers[0]: Object missing required field"),
     ],
 )
