@@ -31,7 +31,8 @@ def step(name, script, state="", **fields):
         "volumeMounts": [{"name": "work", "mountPath": "/work"}],
     }
     volumes = [{"name": "work", "persistentVolumeClaim": {"claimName": "environments"}}]
-    pod = {"spec": {"containers": [container], "volumes": volumes, "terminationGracePeriodSeconds": 1}}
+    spec = {"securityContext": {"fsGroup": 1000}, "terminationGracePeriodSeconds": 1}
+    pod = {"spec": spec | {"containers": [container], "volumes": volumes}}
     return {
         "name": name,
         "job": {"pod": pod, "data": {"run": "$(params.run)", "state": state}, "maxAttempts": 1},

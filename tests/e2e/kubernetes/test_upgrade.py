@@ -68,7 +68,7 @@ def unfinished_work(kubectl):
     waiter = pools.pod_handler("wait", pools.container("until [ -e /tmp/finish ]; do sleep 1; done"))
     steps = [
         {"name": "approve", "signal": {}},
-        {"name": "after", "dependsOn": ["approve"], "job": {"queue": "reports", "name": "note", "data": "approved"}},
+        {"name": "after", "dependsOn": ["approve"], "job": {"queue": "reports", "name": "deploy"}},
     ]
     kubectl.apply(
         pools.pool("pods", handlers=[waiter]),
@@ -98,7 +98,7 @@ def unfinished_work(kubectl):
         assert kubectl("logs", examples.WORKER, "--tail=-1").count("signed up") == 1
 
         flow_id = kubectl.get("flowrun/gated")["status"]["flowId"]
-        assert "approved" not in kubectl("logs", examples.WORKER, "--tail=-1")
+        assert "deployed" not in kubectl("logs", examples.WORKER, "--tail=-1")
         kubectl("anvilmq", "flow", "approve", flow_id)
         kubectl.wait("--for=condition=Succeeded", "flowrun/gated")
 

@@ -53,6 +53,11 @@ async def trial(job: Job, args: None) -> str:
     return result
 
 
+@app.job(queue="reports", name="deploy")
+async def deploy(job: Job, args: object) -> None:
+    print("deployed", flush=True)
+
+
 async def produce(label: str) -> None:
     numbers, stop = itertools.count(1), asyncio.Event()
     async with app, asyncio.TaskGroup() as group:
