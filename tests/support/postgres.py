@@ -126,11 +126,14 @@ class Server:
     def pid(self) -> int:
         return int((self._directory / "data/postmaster.pid").read_text().split()[0])
 
+    def connect(self) -> psycopg.Connection:
+        """Connect as the superuser."""
+        host = str(self._directory)
+        return psycopg.connect(host=host, port=self.port, user="admin", dbname="postgres", autocommit=True)
+
     def execute(self, sql: str) -> None:
         """Run SQL as the superuser."""
-        with psycopg.connect(
-            host=str(self._directory), port=self.port, user="admin", dbname="postgres", autocommit=True
-        ) as connection:
+        with self.connect() as connection:
             connection.execute(sql)
 
     def run_client(self, program: str, url: str, *args: object) -> subprocess.CompletedProcess[str]:

@@ -205,6 +205,19 @@ def test_repeated_evictions_double_the_timeout_up_to_a_limit(node):
         standby.lead()
 
 
+def test_eviction_counts_when_the_evicted_session_is_slow_to_exit(node):
+    leader, standby = node().join().lead(), node().join()
+    leader.db.execute("CREATE TEMPORARY TABLE scratch ()")
+    ((table,),) = leader.db.execute("SELECT pg_my_temp_schema()::regnamespace::text || '.scratch'")
+    with postgres.server().connect() as admin, admin.transaction():
+        # A session drops its temporary tables before it releases its locks, so this delays its exit.
+        admin.execute(f"LOCK {table} IN ACCESS SHARE MODE")
+        assert standby.watch(TIMEOUT_MS)
+        wait_until(lambda: standby.db.execute("SELECT 1 FROM pg_locks WHERE NOT granted"), "the session is exiting")
+        assert not standby.election.poll()
+    assert standby.lead().election.leader.evictions == 1
+
+
 @pytest.mark.parametrize(("build", "generation", "keeps_leading"), [("v2", 2, False), ("v2", 1, True), ("v1", 2, True)])
 def test_leader_hands_over_only_to_a_newer_incompatible_build(node, build, generation, keeps_leading):
     leader = node().join().lead()

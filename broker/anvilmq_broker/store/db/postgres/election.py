@@ -225,8 +225,12 @@ class Election:
         )
 
     def _evict_if_silent(self, holder: _Session) -> None:
+        # An evicted session also stops waiting while it exits, so only a new statement shows that it is alive.
+        watched = self._watched
+        if watched is None or (holder.pid, holder.last_active_ms) != (watched.pid, watched.last_active_ms):
+            self._evictions = 0
         # Time that the server spends on a statement does not count, because another leader would be no faster.
-        if holder != self._watched or not holder.waiting_for_client:
+        if holder != watched or not holder.waiting_for_client:
             self._watched, self._silent_since_ms = holder, self._clock.monotonic_ms()
         silent_ms = self._clock.monotonic_ms() - self._silent_since_ms
         evictions, factor = 0, STARTUP_TIMEOUT_FACTOR
@@ -237,7 +241,8 @@ class Election:
             factor = 1 << min(max(evictions - 1, 0), _MAX_TIMEOUT_DOUBLINGS)
         timeout_ms = factor * self._timeout_ms
         # Count the eviction early, because another standby may perform it and this one may still win the lock.
-        self._evictions = evictions + 1 if silent_ms > timeout_ms * 0.6 else 0
+        if silent_ms > timeout_ms * 0.6:
+            self._evictions = evictions + 1
         # Look for the lock separately, because the login role may not have access to the schema.
         if silent_ms < timeout_ms or self._value(f"SELECT ({_ENGINE_HOLDING_LOCK})") != holder.pid:
             return
