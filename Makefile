@@ -43,18 +43,23 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 # One extra process keeps the cores busy while the real-process tests wait.
 test: JOBS = $(shell $(BIN)/python -c 'import os; print(getattr(os, "process_cpu_count", os.cpu_count)() + 1)')
 test: lint ## Run static checks, unit tests and real-process tests (needs no root or container engine)
-	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/release --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/go --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring --ignore=tests/e2e/extras --ignore=tests/e2e/celery $(ARGS)
+	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/release --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/go --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring --ignore=tests/e2e/extras --ignore=tests/e2e/celery --ignore=tests/e2e/dbos $(ARGS)
 
 unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 	@$(PYTEST) tests/unit $(ARGS)
 
-E2E := workflows e2e-lowest e2e-extras e2e-celery e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring e2e-images e2e-cluster
+# CI runs these two lists at the same time. The first host targets do not use APT, which the container targets need at their start.
+E2E_HOST := workflows e2e-lowest e2e-extras e2e-celery e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring
+E2E_CONTAINERS := e2e-images e2e-cluster
 
-e2e: $(E2E) ## Run the tests that need other servers, a compiler or a cluster
+e2e: $(E2E_HOST) $(E2E_CONTAINERS) ## Run the tests that need other servers, a compiler or a cluster
 
-.PHONY: list-e2e
-list-e2e:
-	@echo $(E2E)
+.PHONY: list-e2e-host list-e2e-containers
+list-e2e-host:
+	@echo $(E2E_HOST)
+
+list-e2e-containers:
+	@echo $(E2E_CONTAINERS)
 
 e2e-lowest: $(STAMP) ## Test the wheel with the lowest supported version of each dependency
 	@UV=$(BIN)/uv scripts/test-lowest.sh $(ARGS)
@@ -98,7 +103,7 @@ e2e-postgres: $(STAMP) ## Test on PostgreSQL 18 (installed with micromamba if it
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.pgbouncer
 	@ANVILMQ_TEST_DATABASES=postgres ANVILMQ_MODEL_RUNS=$${ANVILMQ_MODEL_RUNS:-16} \
-		$(PYTEST) tests/e2e/postgres tests/e2e/processes/test_message_kills.py tests/unit/conformance tests/compatibility/test_data.py $(ARGS)
+		$(PYTEST) tests/e2e/postgres tests/e2e/dbos tests/e2e/processes/test_message_kills.py tests/unit/conformance tests/compatibility/test_data.py $(ARGS)
 
 .PHONY: postgres-versions
 postgres-versions: ## Run e2e-postgres on PostgreSQL 16 and 17 (CI tests 18)
