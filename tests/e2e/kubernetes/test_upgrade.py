@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_DELAYED
-from tests.e2e.kubernetes import load, pools, release, resources
+from tests.e2e.kubernetes import load, pools, release, resources, test_plugin
 from tests.e2e.kubernetes.resources import BINDING, BROKER, CLAIM, POD, STATEFULSET
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import chart, examples, images, lifecycle, settings
@@ -99,7 +99,7 @@ def unfinished_work(kubectl):
 
         flow_id = kubectl.get("flowrun/gated")["status"]["flowId"]
         assert "deployed" not in kubectl("logs", examples.WORKER, "--tail=-1")
-        kubectl("anvilmq", "flow", "approve", flow_id)
+        test_plugin.anvilmq(kubectl, f"flow approve {flow_id}")
         kubectl.wait("--for=condition=Succeeded", "flowrun/gated")
 
 
