@@ -129,7 +129,8 @@ def flaky(self, journal, failures, countdown=0.1, queue=None):
 @shared_task(name="countdown", bind=True, max_retries=None)
 def count_down(self, number):
     if number:
-        raise self.retry(args=[number - 1], countdown=0)
+        # On Redis, a late write of the RETRY state can replace the result of an immediate last run.
+        raise self.retry(args=[number - 1], countdown=0 if number > 1 else 0.5)
     return self.request.retries
 
 

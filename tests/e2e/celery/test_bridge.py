@@ -1,5 +1,6 @@
 """Features that only AnvilMQ has, and errors for the features that it lacks."""
 
+import json
 import urllib.request
 
 import pytest
@@ -10,7 +11,12 @@ from kombu.exceptions import OperationalError
 
 from anvilmq import errors
 from anvilmq.contrib.celery import _checks
-from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest, ClaimJobsResponse
+from anvilmq_proto.v1.worker_service_pb2 import (
+    ClaimJobsRequest,
+    ClaimJobsResponse,
+    SettleJobsRequest,
+    SettleJobsResponse,
+)
 from tests.e2e.celery import tasks
 from tests.e2e.celery.systems import APP, System, get, wait_for
 from tests.e2e.celery.tasks import add, notes, record
@@ -78,15 +84,20 @@ def test_a_failed_task_can_be_retried_manually(system, journal):
     wait_for(lambda: len(notes(journal)) == 2)
 
 
-def test_a_failed_task_is_not_repeated_if_its_worker_dies_before_reporting_it(system, journal):
-    payload = job_of(system, tasks.flaky.delay(journal, 9), "failed").payload
-    handle = system.anvil.ref("abandoned", "flaky").add_sync(payload, lease="1s")
-    claim = ClaimJobsRequest(worker={"worker_id": "doomed"}, queues=["abandoned"], max_jobs=1)
-    assert system.anvil.client.call(ClaimJobsResponse, claim).result().deliveries
-    system.start_worker("-Q", "abandoned", "-P", "solo")
+@pytest.mark.parametrize("loss", ["stall", "release"])
+def test_a_failed_task_is_not_repeated_if_its_worker_cannot_report_it(system, journal, loss):
+    failed, queue = job_of(system, tasks.flaky.apply_async((journal, 9), retries=2), "failed"), f"abandoned-{loss}"
+    handle = system.anvil.ref(queue, "flaky").add_sync(None, lease="1s" if loss == "stall" else "1m")
+    handle.update_sync(payload=json.loads(json.dumps(failed.payload).replace(failed.id, handle.id)))
+    claim = ClaimJobsRequest(worker={"worker_id": "doomed"}, queues=[queue], max_jobs=1)
+    (delivery,) = system.anvil.client.call(ClaimJobsResponse, claim).result().deliveries
+    if loss == "release":
+        release = {"job_id": handle.id, "lease_token": delivery.lease_token, "outcome": "SETTLE_OUTCOME_RELEASE"}
+        system.anvil.client.call(SettleJobsResponse, SettleJobsRequest(settlements=[release])).result()
+    system.start_worker("-Q", queue, "-P", "solo")
     with pytest.raises(errors.JobFailed, match="the worker stopped"):
         handle.result_sync(timeout="2m")
-    assert len(notes(journal)) == 3
+    assert len(notes(journal)) == 1
 
 
 def test_a_group_runs_in_order_across_retries(journal):

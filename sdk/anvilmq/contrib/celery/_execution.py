@@ -35,6 +35,7 @@ from anvilmq.contrib.celery._messages import Payload
 from anvilmq.contrib.celery._publishing import RUNNING, Running
 from anvilmq.middleware import Middleware
 from anvilmq.outcomes import Fail, Outcome, Release, Retry
+from anvilmq_proto.v1.job_service_pb2 import GetJobRequest, GetJobResponse
 
 _log = logging.getLogger("anvilmq.celery")
 
@@ -94,7 +95,7 @@ class Runner(Middleware):
             if (created := self._create_message(job, payload)) is None:
                 return "not run by this job"
             payload = created
-        was_started = payload["started"] or job.stalled_count > payload.get("stalls", math.inf)
+        was_started = payload["started"] or self._lost_its_outcome(job, payload)
         try:
             request = self._request(payload, redelivered=was_started)
         except (exceptions.NotRegistered, exceptions.InvalidTaskError, ContentDisallowed, DecodeError) as error:
@@ -114,6 +115,14 @@ class Runner(Middleware):
             signals.task_received.send(sender=self, request=request)
             job.update_payload_sync({**payload, "started": True})
             return self._trace(running, request, payload)
+
+    def _lost_its_outcome(self, job: Job, payload: Payload) -> bool:
+        """Check whether the task has ended in this job, and the job has returned without a manual retry."""
+        job_id, start = payload.get("ended", ("", 0))
+        if job_id != job.id:  # A redriven dead letter has the payload of another job.
+            return False
+        stored = self.anvil.client.call(GetJobResponse, GetJobRequest(job_id=job.id)).result().job
+        return bool(stored.starts_before_retry < start)
 
     def _trace(self, running: Running, request: Any, payload: Payload) -> Ending:
         task, job = request.task, running.job
@@ -263,13 +272,11 @@ class Runner(Middleware):
 
 
 def _clear_flag(running: Running, payload: Payload) -> None:
-    """Let the task run if its job is retried manually. The outcome must be reported even if this fails.
-
-    A manual retry resets the stall count, whereas a worker that dies before it reports the outcome increases it.
-    """
+    """Let the task run if its job is retried manually. The outcome must be reported even if this fails."""
     if running.successor is None:
+        job = running.job
         with contextlib.suppress(errors.AnvilError):
-            running.job.update_payload_sync({**payload, "started": False, "stalls": running.job.stalled_count})
+            job.update_payload_sync({**payload, "started": False, "ended": (job.id, job.starts)})
 
 
 def _store_failure(request: Any, error: Exception) -> None:
