@@ -214,7 +214,7 @@ class JobWriter:
             if tree is not None:
                 position = tree.positions[index]
                 place = (position.flow.created_ms, not position.children, position.graph_flags)
-            key = (options_of(new), not new.group_id, not new.custom_id, place, origin, adjust)
+            key = (options_of(new), not new.group_id, not new.custom_id, place, origin is None, adjust)
             if key != previous:
                 previous = key
                 shape = self._shapes.get(key) or self._shapes.setdefault(
@@ -234,10 +234,10 @@ class JobWriter:
             else:
                 slot = None
             if slot is not None:
-                effects.append(shape.start((number, new, position), slot, tree and tree.node(index, first)))
+                effects.append(shape.start((number, new, position, origin), slot, tree and tree.node(index, first)))
                 states.append(_ACTIVE)
             else:
-                shape.enqueue((number, new, position))
+                shape.enqueue((number, new, position, origin))
                 states.append(State.FAILED if new.history and new.history.failure else job.state)
                 if new.group_id:
                     # This also keeps later jobs from starting directly, because they could overtake this one.

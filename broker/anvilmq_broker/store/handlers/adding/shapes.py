@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from operator import attrgetter, itemgetter
 from typing import Final
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from anvilmq_broker.domain import events
 from anvilmq_broker.domain.jobs import creation, execution, view
-from anvilmq_broker.domain.jobs.job import FRONT_READY_AT, FlowPosition, Job
+from anvilmq_broker.domain.jobs.job import FRONT_READY_AT, FlowPosition, Job, Origin
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import Node
 from anvilmq_broker.domain.state import State
@@ -33,15 +33,15 @@ _PER_JOB: Final = frozenset(
 options_of: Final = attrgetter(*(field for field in NewJob.__struct_fields__ if field not in _PER_JOB))
 """Returns the fields of a NewJob that determine its shape."""
 
-Member = tuple[int, NewJob, FlowPosition | None]
-"""The number of a buffered job, its request and its position in a flow."""
+Member = tuple[int, NewJob, FlowPosition | None, Origin | None]
+"""The number of a buffered job, its request, its position in a flow and the tick that created it."""
 
 _number: Final = itemgetter(0)
 _NO_BODY: Final = view.Body()
 
 
 class Shape:
-    """New jobs that differ only in their number, body, priority, key, custom ID, group, lease and position in a flow.
+    """New jobs that differ only in their number, body, priority, key, custom ID, group, lease, origin and flow position.
 
     Attributes:
         job: The first job as the rules created it. It stands for all the others.
@@ -74,7 +74,7 @@ class Shape:
 
     def start(self, member: Member, slot: protocol.Slot, node: Node | None = None) -> protocol.Started:
         """Buffer a job that starts on an idle worker without entering the ready queue."""
-        number, new, _ = member
+        number, new, _, origin = member
         tx = self._tx
         now, token = tx.now_ms, tx.rng.token()
         if not self._started:
@@ -101,6 +101,8 @@ class Shape:
                 delivery, headers=new.headers, labels=new.labels, key=new.key, group_id=new.group_id,
                 order_key=creation.order_key(new, now), node=node, custom_id=new.custom_id,
             )  # fmt: skip
+        if origin is not None:
+            delivery = replace(delivery, scheduler=origin.scheduler, tick_at_ms=origin.tick_ms)
         return protocol.Started(slot, delivery, active.timeout_at_ms, active.run_at_ms)
 
     def numbers(self) -> list[int]:
@@ -136,7 +138,7 @@ class Shape:
 
     def _rows(self, job: Job, members: list[Member]) -> Rows:
         tx = self._tx
-        numbers, requests, positions = zip(*members, strict=True)
+        numbers, requests, positions, origins = zip(*members, strict=True)
         tx.count(self.queue.id, job.state, len(numbers))
         each: dict[str, Sequence[Scalar]] = {"id": numbers, "priority": [new.priority for new in requests]}
         if job.ready_at_ms is not None:
@@ -150,6 +152,8 @@ class Shape:
             each["flow_id"] = [position.flow.number for position in positions]
             each["level"] = [position.level for position in positions]
             each["pending"] = [position.children for position in positions]
+        if job.origin is not None:
+            each["scheduler_id"], each["scheduler"], each["tick_ms"] = zip(*map(astuple, origins), strict=True)
         return Rows(len(numbers), job_rows.to_columns(job, self.queue.id, self._flags), each)
 
 
