@@ -198,7 +198,7 @@ test("generated processors agree with plain JavaScript", { concurrency: 8 }, asy
       const job = await queue.add(
         "job",
         {},
-        { attempts: MAX_TRIES, backoff: 1, lockDuration: 2000, maxStalledCount: 100 },
+        { attempts: MAX_TRIES, backoff: 1, lockDuration: 8000, maxStalledCount: 100 },
       );
       startWorker();
       const sent = new Map<string, number>();

@@ -27,6 +27,24 @@ test("a failed step is retried in place, and a restart runs every step again", a
   assert.deepEqual(ran.slice(3), ["first", "second"]);
 });
 
+test("a run that loses its job between steps triggers no catch block", async (t) => {
+  const { queue, work } = setup(t);
+  const events: string[] = [];
+  const processor = async (job: Job) => {
+    try {
+      await job.step("charge", () => events.push("charge"));
+      if (events.push("between") === 2) await first.close(true).then(() => work(processor));
+      await job.step("ship", () => events.push("ship"));
+    } catch {
+      events.push("refund");
+    }
+  };
+  const first: Worker = work(processor);
+
+  await (await queue.add("order", {})).waitUntilFinished();
+  assert.deepEqual(events, ["charge", "between", "between", "ship"]);
+});
+
 test("a sleeping job frees its slot, uses no attempt and triggers no catch block", async (t) => {
   const { queue, work } = setup(t);
   const events: string[] = [];

@@ -138,7 +138,9 @@ export class Run implements DurableHooks {
 
   async checkCanContinue(): Promise<void> {
     if (this.replay.ended || this.#isAborted) return never();
-    if (this.attempt.interruption) throw this.attempt.interruption;
+    const { interruption } = this.attempt;
+    if (interruption?.reason === "CANCEL_REQUESTED") throw interruption;
+    if (interruption) return this.abort(interruption);
     if ((this.compensationLeftMs ?? 1) <= 0) {
       const message = "the job was cancelled, and its compensation did not finish within its time limit";
       return this.abort(new UnrecoverableError(message));
