@@ -36,7 +36,8 @@ async def consume(job: Job, count: int) -> list[int]:
     values = []
     for index in itertools.count():
         value = await job.receive(f"wait-{index}", "number", int, timeout=None if index % 5 else "30ms")
-        os.write(JOURNAL, f"{job.id}/{index} {value}\\n".encode())
+        # A line that crossed a page boundary could be read, or cut off by a kill, when it is half written.
+        os.write(JOURNAL, f"{job.id}/{index} {value}".encode().ljust(63) + b"\\n")
         values += [] if value is None else [value]
         if len(values) == count:
             return values
