@@ -84,6 +84,12 @@ def test_a_failed_task_can_be_retried_manually(system, journal):
     wait_for(lambda: len(notes(journal)) == 2)
 
 
+def test_a_copy_of_a_failed_job_runs_its_task(system, journal):
+    failed = job_of(system, tasks.flaky.apply_async((journal, 9), retries=2), "failed")
+    system.anvil.ref(failed.queue, failed.name).add_sync(failed.payload)
+    wait_for(lambda: len(notes(journal)) == 2)
+
+
 @pytest.mark.parametrize("loss", ["stall", "release"])
 def test_a_failed_task_is_not_repeated_if_its_worker_cannot_report_it(system, journal, loss):
     failed, queue = job_of(system, tasks.flaky.apply_async((journal, 9), retries=2), "failed"), f"abandoned-{loss}"

@@ -9,8 +9,7 @@ from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.flows import AddFlows, NewNode
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import MemoryStore
-from tests.support import bundles
-from tests.support.bundles import NO_BACKOFF, new_job, policy
+from tests.support.bundles import NO_BACKOFF, new_job, policy, slots
 from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver
 from tests.unit.conformance.scheduling import Schedules
@@ -96,7 +95,7 @@ def test_runs_with_the_same_options_keep_their_own_scheduler_and_tick(store, idl
     schedules = Schedules(store)
     expected = {f"s{n}": schedules.define(f"s{n}", cron=f"{n + 1} 0 0 1 1 *").next_tick_at_ms for n in range(4)}
     store.clock.advance(max(expected.values()) - store.now_ms)
-    effects = schedules.fire(*schedules.due, idle=bundles.slots(idle))
+    effects = schedules.fire(*schedules.due, idle=slots(idle))
     assert {name: schedules.ticks(name) for name in expected} == {name: [tick] for name, tick in expected.items()}
     deliveries = [effect.delivery for effect in effects if isinstance(effect, protocol.Started)]
     assert len(deliveries) == idle

@@ -272,7 +272,10 @@ class Runner(Middleware):
 
 
 def _clear_flag(running: Running, payload: Payload) -> None:
-    """Let the task run if its job is retried manually. The outcome must be reported even if this fails."""
+    """Let the task run if its job is retried manually. The outcome must be reported even if this fails.
+
+    `ended` lets a later delivery tell a manual retry from an outcome that never reached the broker.
+    """
     if running.successor is None:
         job = running.job
         with contextlib.suppress(errors.AnvilError):
