@@ -1,5 +1,6 @@
 """An ordinary Celery application. It does not import AnvilMQ, and reads its settings from the environment."""
 
+import fcntl
 import json
 import os
 import re
@@ -129,8 +130,7 @@ def flaky(self, journal, failures, countdown=0.1, queue=None):
 @shared_task(name="countdown", bind=True, max_retries=None)
 def count_down(self, number):
     if number:
-        # On Redis, a late write of the RETRY state can replace the result of an immediate last run.
-        raise self.retry(args=[number - 1], countdown=0 if number > 1 else 0.5)
+        raise self.retry(args=[number - 1], countdown=0)
     return self.request.retries
 
 
@@ -247,6 +247,27 @@ def audited(self, journal, succeeds):
 def on_task_signal(sender, signal, args, **_):
     if sender.name == "audited":
         note(args[0], signal.name)
+
+
+retry_locks = []
+
+
+@signals.task_prerun.connect
+def wait_for_earlier_tries(sender, **_):
+    """Run one try at a time.
+
+    Celery publishes a retry before it stores the RETRY state. If the next try finishes in between, that state replaces
+    its result, and the task never becomes ready.
+    """
+    if sender.name in ("flaky", "countdown", "automatic", "audited"):
+        retry_locks.append(os.open(__file__, os.O_RDONLY))
+        fcntl.flock(retry_locks[-1], fcntl.LOCK_EX)
+
+
+@signals.task_postrun.connect
+def admit_the_next_try(**_):
+    while retry_locks:
+        os.close(retry_locks.pop())
 
 
 @signals.task_revoked.connect
