@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 import inspect
 import sys
 from collections.abc import Sequence
@@ -59,12 +61,20 @@ _UsageError: Final[type[Exception]] = [base for base in typer.BadParameter.__mro
 
 def main() -> NoReturn:
     """Run the `anvilmq` console script."""
+    reduce_garbage_collection(sys.argv[1:])
     sys.exit(run(sys.argv[1:], Environment(Terminal(), open_admin, system_clock)))
+
+
+def reduce_garbage_collection(arguments: Sequence[str]) -> None:
+    """Avoid collections during imports and at exit, unless the command may run the user's application."""
+    if {"worker", "outbox"}.isdisjoint(arguments):
+        gc.set_threshold(100_000)
+        atexit.register(gc.freeze)
 
 
 def run(arguments: Sequence[str], environment: Environment, command: Any = None, program: str = "anvilmq") -> int:
     """Run a command line and return its exit code. With no arguments, print the help."""
-    command = command or _root_command()
+    command = command or _root_command(selected_group(arguments))
     try:
         code = command.main(list(arguments) or ["--help"], prog_name=program, standalone_mode=False, obj=environment)
         environment.terminal.flush()
@@ -80,33 +90,29 @@ def run(arguments: Sequence[str], environment: Environment, command: Any = None,
     return code if isinstance(code, int) else exits.SUCCESS
 
 
+def selected_group(arguments: Sequence[str]) -> str | None:
+    """Return the group of commands that a command line starts with, if any."""
+    return next((name for name in arguments[:1] if name in _GROUPS), None)
+
+
 @cache
-def _root_command() -> Any:
-    return typer.main.get_command(build_app())
+def _root_command(only: str | None) -> Any:
+    return typer.main.get_command(build_app(only))
 
 
-def build_app() -> typer.Typer:
-    """Build the command tree."""
+def build_app(only: str | None = None) -> typer.Typer:
+    """Build the command tree. Building `only` one group shortens the startup."""
     app = _group(_HELP, *_root_parameters())
     app.info.cls = Overview
     register(app, "dev", dev.dev, prints_data=False, connects=False)
     register(app, "dashboard", dashboard.dashboard, prints_data=False)
     register(app, "add", add.add)
     register(app, "load", load.load)
-    app.add_typer(_jobs(), name="job")
-    app.add_typer(_queues(), name="queue")
-    app.add_typer(_job_groups(), name="group")
-    app.add_typer(_workers(), name="worker")
-    app.add_typer(_outbox(), name="outbox")
-    app.add_typer(_flows(), name="flow")
-    app.add_typer(_schedules(), name="schedule")
-    app.add_typer(_imports(), name="import")
-    app.add_typer(_receipts(), name="receipt")
-    app.add_typer(_deduplication(), name="dedup")
     register(app, "events", events.events)
-    app.add_typer(_admin(), name="admin")
     register(app, "doctor", doctor.doctor)
     register(app, "version", version.version)
+    for name in [only] if only else _GROUPS:
+        app.add_typer(_GROUPS[name](), name=name)
     return app
 
 
@@ -251,6 +257,21 @@ def _admin() -> typer.Typer:
     register(group, "compact", storage.compact)
     register(group, "maintenance", storage.maintenance, prints_data=False)
     return group
+
+
+_GROUPS: Final = {
+    "job": _jobs,
+    "queue": _queues,
+    "group": _job_groups,
+    "worker": _workers,
+    "outbox": _outbox,
+    "flow": _flows,
+    "schedule": _schedules,
+    "import": _imports,
+    "receipt": _receipts,
+    "dedup": _deduplication,
+    "admin": _admin,
+}
 
 
 def _group(text: str, *options: inspect.Parameter) -> typer.Typer:
