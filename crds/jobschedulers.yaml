@@ -77,7 +77,7 @@ spec:
     - name: Problem
       type: string
       jsonPath: .status.problem
-      description: Why the runs are not healthy.
+      description: Why the resource is not ready, or why its runs are not healthy.
     schema:
       openAPIV3Schema:
         type: object
@@ -620,7 +620,7 @@ spec:
                 maxLength: 64
               problem:
                 type: string
-                description: The start of the RunsHealthy condition's message, unless the runs are healthy.
+                description: A short form of the Ready condition's message, or else of RunsHealthy's. Unset if there is no problem.
                 maxLength: 1024
               consecutiveFailures:
                 type: integer

@@ -44,6 +44,10 @@ spec:
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp
+    - name: Problem
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Ready")].message
+      description: Why the resource is not ready.
     schema:
       openAPIV3Schema:
         type: object

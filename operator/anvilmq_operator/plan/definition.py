@@ -163,7 +163,7 @@ def failed(resource: model.Resource, verdict: verdicts.Verdict, now_ms: int) -> 
     """Build the status of a definition that the broker rejected or cannot run."""
     if verdict.is_final:
         desired = conditions.stalled(Condition.READY, verdict.reason, verdict.message)
-        return view.with_conditions(resource, (*desired, view.still_suspended(resource)), now_ms)
+        return _with_readiness(resource, (*desired, view.still_suspended(resource)), now_ms)
     return waiting(resource, verdict.reason, verdict.message, now_ms)
 
 
@@ -173,7 +173,7 @@ def waiting(resource: model.Resource, reason: Reason, message: str, now_ms: int)
     suspended = view.still_suspended(resource)
     if reason is Reason.BROKER_SUSPENDED and suspended.status is Status.FALSE:
         suspended = conditions.suspended(Reason.BROKER_SUSPENDED)
-    return view.with_conditions(resource, (*conditions.waiting(ready), suspended), now_ms)
+    return _with_readiness(resource, (*conditions.waiting(ready), suspended), now_ms)
 
 
 def same(status: Mapping[str, Any], before: Mapping[str, Any], *, times: bool) -> bool:
@@ -206,7 +206,7 @@ def _synced_status(resource: model.Resource, stored: Stored | None, now_ms: int)
 def _ready(resource: model.Resource, now_ms: int, *, finished: bool) -> dict[str, Any]:
     """Build a Ready status. `finished` means that the schedule has no future runs."""
     ready = DesiredCondition(Condition.READY, Status.TRUE, Reason.COMPLETED if finished else Reason.APPLIED)
-    return view.with_conditions(resource, (*conditions.settled(ready), view.suspended(resource)), now_ms)
+    return _with_readiness(resource, (*conditions.settled(ready), view.suspended(resource)), now_ms)
 
 
 def _obstacle(resource: model.Resource, broker: BrokerView, template: TemplateView | None) -> tuple[Reason, str] | None:
@@ -284,10 +284,12 @@ def has_handlers(resource: model.Resource) -> bool:
 def _with_health(
     resource: model.Resource, status: dict[str, Any], health: DesiredCondition, now_ms: int
 ) -> dict[str, Any]:
-    status = {name: value for name, value in status.items() if name != "problem"}
-    if health.reason not in (Reason.RUN_SUCCEEDED, Reason.NO_RESULT):
-        status["problem"] = " ".join(health.message.split())[: run_health.MAX_PROBLEM]
-    return with_condition(resource, status, health, now_ms)
+    return run_health.with_problem(with_condition(resource, status, health, now_ms))
+
+
+def _with_readiness(resource: model.Resource, desired: tuple[DesiredCondition, ...], now_ms: int) -> dict[str, Any]:
+    status = view.with_conditions(resource, desired, now_ms)
+    return run_health.with_problem(status) if resource.key.kind == model.JOB_SCHEDULER else status
 
 
 def with_condition(

@@ -12,7 +12,9 @@ from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_proto.v1 import types_pb2
 
 FIELDS: Final = ("lastResult", "lastSuccessfulTime", "consecutiveFailures", "overdueTime")
-MAX_PROBLEM: Final = 240
+_MAX_PROBLEM: Final = 240
+_PROBLEM_TAIL: Final = 60
+"""A shortened message keeps this many of its last characters, which name the job."""
 BROKER_DOWN: Final = DesiredCondition(
     Condition.RUNS_HEALTHY, Status.UNKNOWN, Reason.BROKER_NOT_READY, "no run can start while the Broker is not ready"
 )
@@ -30,6 +32,18 @@ def values(health: types_pb2.RunHealth | None) -> tuple[Any, ...]:
     succeeded = conditions.rfc3339(health.last_success_at_ms) if health.last_success_at_ms else ""
     overdue_at = conditions.rfc3339(health.overdue_at_ms) if health.overdue_at_ms else ""
     return _RESULTS.get(health.last_result, ""), succeeded, health.consecutive_failures, overdue_at
+
+
+def with_problem(status: dict[str, Any]) -> dict[str, Any]:
+    """Return a scheduler's status with the `problem` field that its conditions imply."""
+    ready, health = (conditions.find(status, kind) for kind in (Condition.READY, Condition.RUNS_HEALTHY))
+    is_healthy = health.get("reason") in (Reason.RUN_SUCCEEDED, Reason.NO_RESULT)
+    source = ready if ready.get("status") == Status.FALSE else {} if is_healthy else health
+    problem = " ".join(source.get("message", "").split())
+    if len(problem) > _MAX_PROBLEM:
+        problem = f"{problem[: _MAX_PROBLEM - _PROBLEM_TAIL - 1]}…{problem[-_PROBLEM_TAIL:]}"
+    others = {name: value for name, value in status.items() if name != "problem"}
+    return others | ({"problem": problem} if problem else {})
 
 
 def overdue(at_ms: int, *, is_overdue: bool) -> DesiredCondition:

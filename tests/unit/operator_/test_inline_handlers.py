@@ -88,6 +88,15 @@ async def test_invalid_edit_affects_only_its_owner_and_keeps_the_previous_pod(ha
     assert message == "spec.jobTemplate.pod: spec.containers[0].image: bad (generation 1 is still running)"
     assert (harness.reason(SCHEDULER, "a"), harness.reason(SCHEDULER, "b")) == ("InvalidTemplate", "Applied")
     assert images(harness) == {"a": "v1", "b": "v1"}
+    assert (await check_health(harness, "a"))[1] == message
+
+
+async def test_problem_column_shows_a_rejected_spec_until_it_is_corrected(harness):
+    for schedule, problem in (("0 25 * * *", "spec.schedule: hour '25' must be 0 to 23"), ("0 2 * * *", None)):
+        spec = {"schedule": schedule, "jobTemplate": {"pod": pod("v1")}}
+        harness.api.put(SCHEDULER, {"metadata": {"name": "a"}, "spec": spec})
+        await harness.converge(SCHEDULER, "a")
+        assert harness.status(SCHEDULER, "a").get("problem") == problem
 
 
 async def test_policy_that_denies_the_pod_does_not_stop_the_schedule(harness):
@@ -153,6 +162,10 @@ async def test_missing_runner_blocked_run_and_broker_outage_are_reported_between
         lease = {"job_id": job.job_id, "lease_token": job.lease_token}
         await admin.report_progress(worker_service_pb2.ReportProgressRequest(**lease, blocked=blocked))
         assert await check_health(harness, "a") == ("RunBlocked", f"PodNotStarting: {cause} (job {job.job_id})")
+    blocked.message = "no such image " * 40
+    await admin.report_progress(worker_service_pb2.ReportProgressRequest(**lease, blocked=blocked))
+    _, problem = await check_health(harness, "a")
+    assert (len(problem), problem[:14], problem.endswith(f"(job {job.job_id})")) == (240, "PodNotStarting", True)
 
     overdue_ms = conditions.parse_ms(harness.status(SCHEDULER, "a")["overdueTime"])
     assert harness.reason(SCHEDULER, "a", "Overdue") == "OnTime"
