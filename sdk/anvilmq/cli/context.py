@@ -16,6 +16,7 @@ from anvilmq.cli.output.terminal import Terminal
 if TYPE_CHECKING:
     from anvilmq._transport.clock import Clock
     from anvilmq.admin import Admin
+    from anvilmq.errors import AnvilError
 
 OpenAdmin = Callable[[Connection], AbstractAsyncContextManager["Admin"]]
 
@@ -38,6 +39,8 @@ class Environment(msgspec.Struct, frozen=True):
     operator_problem: Callable[[], str | None] | None = None
     """Set by the kubectl plugin. Returns an empty string if the operator is running, and None if that is unknown."""
     pool_reports: Callable[[], list[PoolReport]] = list
+    explain_error: Callable[[AnvilError], str | None] | None = None
+    """Set by the kubectl plugin. Returns a better message than the broker's, if the cluster provides one."""
 
 
 class Cli:

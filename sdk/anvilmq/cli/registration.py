@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Annotated, Any, Final, get_args, get_type_hints
+from typing import Annotated, Any, Final, get_args, get_type_hints
 
 import typer
 
@@ -20,10 +20,6 @@ from anvilmq.cli.input.options import option
 from anvilmq.cli.output.messages import describe_error
 from anvilmq.cli.output.printer import Format, Printer
 from anvilmq_common.platforms import UnsupportedPlatform
-
-if TYPE_CHECKING:
-    pass
-
 
 Url = Annotated[
     str | None,
@@ -190,7 +186,8 @@ def run_command(environment: Environment, shared: dict[str, Any], command: Comma
         terminal.error(f"error: {error}")
         return exits.FAILED
     except AnvilError as error:
-        terminal.error(f"error: {describe_error(error)}")
+        explanation = environment.explain_error and environment.explain_error(error)
+        terminal.error(f"error: {explanation or describe_error(error)}")
         return exits.for_error(error)
     return code or exits.SUCCESS
 

@@ -32,7 +32,11 @@ def explain_state(job: types.Job, now_ms: int) -> str:
     state = proto_values.enum_label(types.JobState, job.state)
     if job.blocked.reason:
         since = time_text.short(now_ms - job.blocked.since_at_ms)
-        return f"active on worker {job.worker_id}, but blocked for {since}: {describe_blocked(job.blocked)}"
+        text = f"active on worker {job.worker_id}, but blocked for {since}: {describe_blocked(job.blocked)}"
+        remedy = (
+            f"If you change the pod's spec, run `anvilmq job cancel {job.job_id}`, because this pod keeps the old one"
+        )
+        return f"{text.rstrip('.')}. {remedy}" if job.blocked.reason == "PodNotStarting" else text
     if job.state == types.JOB_STATE_ACTIVE:
         return f"active on worker {job.worker_id}, lease expires {_when(job.lease_expires_at_ms, now_ms)}"
     if job.finished_at_ms:

@@ -19,5 +19,7 @@ elif isinstance(value, str):
 elif verb == "port-forward":
     print(f"Forwarding from 127.0.0.1:{value} -> 50051", flush=True)
     signal.pause()
+elif isinstance(value, list):
+    print(json.dumps({"items": value}))
 elif value:
     print(json.dumps({"data": {key: base64.b64encode(text.encode()).decode() for key, text in value.items()}}))

@@ -20,6 +20,7 @@ PAIR = certificates.self_signed("anvilmq", HOST)
 ADMIN_TOKEN, APP_TOKEN = "a" * 32, "b" * 32
 BINDING = {"uri": f"anvilmqs://{HOST}:50051", "host": HOST, "port": "50051", "token": APP_TOKEN}
 BINDING["ca.crt"] = PAIR.certificate.decode()
+REJECTED = {"conditions": [{"type": "Ready", "status": "False", "reason": "Invalid", "message": "spec.x is wrong"}]}
 
 
 @pytest.fixture(scope="module")
@@ -126,6 +127,26 @@ def test_explicit_token_is_used_and_explicit_url_is_rejected(plugin, broker):
 def test_connection_error_names_its_cause(plugin, resource, value, message):
     plugin.cluster[resource] = value
     assert message in plugin.run("-n shop job list", code=5)
+
+
+@pytest.mark.parametrize(
+    ("command", "kind", "status", "message"),
+    [
+        ("schedule get", "JobScheduler", REJECTED, "JobScheduler 'report' is not ready: Invalid: spec.x is wrong"),
+        ("flow template get", "FlowTemplate", REJECTED, "FlowTemplate 'report' is not ready: Invalid: spec.x is wrong"),
+        ("schedule get", "JobScheduler", {}, "JobScheduler 'report' is not ready: the operator has not applied it"),
+    ],
+)
+def test_a_resource_that_was_not_applied_is_not_reported_as_missing(plugin, command, kind, status, message):
+    plugin.cluster[f"{kind.lower()}s.anvilmq.io"] = [{"metadata": {"name": "report"}, "status": status}]
+    assert message in plugin.run(f"{command} report", code=3)
+    assert "'reprot' not found" in plugin.run(f"{command} reprot", code=3)
+
+
+def test_a_broker_that_is_being_created_is_not_reported_as_missing(plugin):
+    plugin.cluster["secret/anvilmq-binding"] = None
+    plugin.cluster["brokers.anvilmq.io,jobschedulers.anvilmq.io,flowtemplates.anvilmq.io"] = [{"kind": "JobScheduler"}]
+    assert "the operator has not created it yet; try again" in plugin.run("job list", code=5)
 
 
 @pytest.mark.parametrize("transport", ["grpcio", "grpclib"])

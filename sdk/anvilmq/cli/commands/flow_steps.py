@@ -29,7 +29,7 @@ async def steps(
     """Show a flow in running order, with durations and a timeline.
 
     An arrow points from the steps that a step waits for. This works for both graphs and trees. `-o name` lists the
-    job ID of each step.
+    job ID of each step, and with --all also those inside loops and templates.
     """
     from anvilmq.cli.operations import flow_watching, step_lookup
     from anvilmq.tooling import flow_steps
@@ -37,7 +37,8 @@ async def steps(
     async with cli.admin() as admin:
         response = await step_lookup.fetch(admin, flow_id)
     if cli.printer.format == "name":
-        for step in flow_steps.in_running_order(response.root):
+        root = response.root
+        for step in flow_steps.outline(root, fold=False) if unfolded else flow_steps.in_running_order(root):
             cli.terminal.out(step.job.job_id)
         return
     flow_watching.print_tree(cli, response, fold=not unfolded, as_steps=True)

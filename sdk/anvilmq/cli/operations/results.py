@@ -44,6 +44,8 @@ async def print_log(cli: Cli, admin: Admin, job_id: str, *, follow: bool) -> Non
         await create_waiter(cli, admin).wait(job_id, show)
     else:
         await show()
+    if reader.is_empty:
+        cli.terminal.note(f"job {job_id} has no log lines")
 
 
 def create_waiter(cli: Cli, admin: Admin) -> Waiter:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from anvilmq.cli.operations.retrying import Retrier
     from anvilmq_proto.v1.types_pb2 import Job, JobLogLine
 
-POLL_MS: Final = 30_000
+POLL_MS: Final = 5_000
 LOG_POLL_MS: Final = 1_000
 EXPLAIN_AFTER_MS: Final = 4_000
 """Delay before explaining why a job has not started. At 5 seconds, a job with no handler is redelivered and would
@@ -39,6 +39,7 @@ class LogReader:
         self._admin = admin
         self._request = ListJobLogsRequest(job_id=job_id, page_size=_PAGE_SIZE)
         self._seen = 0
+        self.is_empty = True
 
     async def read(self) -> Sequence[JobLogLine]:
         """Return the lines added since the last call."""
@@ -47,6 +48,7 @@ class LogReader:
             page = await self._admin.list_job_logs(self._request)
             lines.extend(page.lines[self._seen :])
             self._seen = len(page.lines)
+            self.is_empty &= not lines
             if not page.next_page_token:
                 return lines
             self._request.page_token, self._seen = page.next_page_token, 0
@@ -60,13 +62,14 @@ class Waiter:
         self._clock = clock
         self._retrier = retrier
         self._note_at: float | None = clock.monotonic() + EXPLAIN_AFTER_MS / 1_000
+        self._blocked_reason = ""
         self._deadline = None if timeout_s is None else clock.monotonic() + timeout_s
 
     async def wait(self, job_id: str, on_poll: Callable[[], Awaitable[None]] | None = None) -> Job:
         """Wait for the job to finish and return it.
 
         `on_poll` is called every second and once after the job finishes. If the job does not start within a few
-        seconds, the reason is reported once.
+        seconds, the reason is reported once. So is each reason that blocks it while it runs.
 
         Raises:
             WaitTimeout: The timeout expired.
@@ -88,6 +91,7 @@ class Waiter:
             if self._remaining_ms(self._note_at, POLL_MS) == 0:
                 self._note_at = None
                 await self._explain(response.job)
+            self._report_blocked(response.job)
 
     async def _poll(self, request: WaitJobRequest) -> WaitJobResponse:
         # --timeout covers the whole wait, so each poll needs its own deadline.
@@ -99,6 +103,11 @@ class Waiter:
             why = await job_reasons.fetch_explanation(self._admin, job.job_id, self._clock.now_ms())
             if why:
                 self._retrier.note(f"job {job.job_id} is {why}")
+
+    def _report_blocked(self, job: Job) -> None:
+        if job.blocked.reason not in ("", self._blocked_reason):
+            self._retrier.note(f"job {job.job_id} is blocked: {job_reasons.describe_blocked(job.blocked)}")
+        self._blocked_reason = job.blocked.reason
 
     def _poll_ms(self, max_ms: int) -> int:
         return self._remaining_ms(self._deadline, self._remaining_ms(self._note_at, max_ms))

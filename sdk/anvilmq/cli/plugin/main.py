@@ -13,9 +13,10 @@ import typer
 from anvilmq.cli.connections import Connection, open_admin
 from anvilmq.cli.context import Cli, Environment
 from anvilmq.cli.input.options import option
-from anvilmq.cli.main import build_app, run, system_clock
+from anvilmq.cli.main import build_app, reduce_garbage_collection, run, selected_group, system_clock
 from anvilmq.cli.output.terminal import Terminal
 from anvilmq.cli.plugin.kubectl import Kubectl
+from anvilmq.cli.plugin.missing import unapplied_resource
 from anvilmq.cli.plugin.operator_check import operator_problem
 from anvilmq.cli.plugin.pools import pool_reports
 from anvilmq.cli.plugin.status import print_status
@@ -33,6 +34,7 @@ _CLUSTER_OPTIONS: Final = {
 
 def main() -> NoReturn:
     """Run the `kubectl-anvilmq` console script."""
+    reduce_garbage_collection(sys.argv[1:])
     kubectl, terminal = Kubectl(), Terminal()
     with ExitStack() as stack:
 
@@ -47,11 +49,14 @@ def main() -> NoReturn:
             resolve,
             partial(operator_problem, kubectl),
             partial(pool_reports, kubectl),
+            partial(unapplied_resource, kubectl),
         )
-        sys.exit(run(sys.argv[1:], environment, build_command(kubectl), "kubectl anvilmq"))
+        sys.exit(
+            run(sys.argv[1:], environment, build_command(kubectl, selected_group(sys.argv[1:])), "kubectl anvilmq")
+        )
 
 
-def build_command(kubectl: Kubectl) -> Any:
+def build_command(kubectl: Kubectl, only: str | None = None) -> Any:
     """Build the plugin's command tree. Parsing a command line stores its cluster options in `kubectl`."""
 
     def status(cli: Cli) -> int:
@@ -62,7 +67,7 @@ def build_command(kubectl: Kubectl) -> Any:
         """
         return print_status(cli, kubectl)
 
-    app = build_app()
+    app = build_app(only)
     register(app, "status", status, prints_data=False, connects=False)
     command = typer.main.get_command(app)
     _add_options(command, [_cluster_option(kubectl, usage, text) for usage, text in _CLUSTER_OPTIONS.items()])

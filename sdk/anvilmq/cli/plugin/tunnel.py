@@ -14,6 +14,7 @@ from anvilmq.cli import exits
 from anvilmq.cli.connections import Connection
 from anvilmq.cli.output.terminal import Terminal
 from anvilmq.cli.plugin.kubectl import Kubectl
+from anvilmq.cli.plugin.missing import pending_broker
 
 POD: Final = "pod/anvilmq-0"
 _SERVICE: Final = "service/anvilmq"
@@ -32,7 +33,7 @@ def open_tunnel(kubectl: Kubectl, terminal: Terminal, options: Connection) -> It
     binding = viewer or kubectl.secret(_BINDING)
     fallback = "the read-only token" if viewer else "the application token, which has fewer permissions"
     if not binding.keys() >= {"uri", "host", "port", "token"}:
-        raise kubectl.no_broker()
+        raise kubectl.no_broker(pending_broker(kubectl))
     if not options.token_file:
         token = kubectl.secret(_ADMIN, optional=True).get("token")
         if not token:

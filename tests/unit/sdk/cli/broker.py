@@ -65,6 +65,9 @@ class Broker:
             "AppendJobLogs", **lease, lines=[{"at_ms": self.now_ms(), "level": "info", "line": line} for line in lines]
         )
 
+    def block(self, lease, reason, message):
+        self.call("ReportProgress", **lease, blocked={"reason": reason, "message": message})
+
     def settle(self, lease, outcome, **fields):
         assert not self.call(
             "SettleJobs", settlements=[{**lease, "outcome": f"SETTLE_OUTCOME_{outcome}", **fields}]

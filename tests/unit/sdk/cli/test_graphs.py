@@ -87,6 +87,9 @@ def test_a_failed_item_is_shown_and_the_flow_can_be_retried_from_a_step(shell, b
     broker.fail(broker.claim("etl"), "bad \x1b[2Jfile")
     drawn = shell.run("flow steps", flow_id, tty=True).out
     assert "[0]" in drawn
+    jobs = set(shell.run("job list -o name").lines) - {flow_id}
+    assert set(shell.run("flow steps -o name", flow_id).lines) < jobs
+    assert set(shell.run("flow steps --all -o name", flow_id).lines) == jobs
     assert "\x1b[2J" not in drawn
     assert "still keep it from running" in shell.run("flow retry --from publish", flow_id).out
     assert shell.run("flow retry --from lst", flow_id).code == 3

@@ -228,6 +228,33 @@ def test_wait_explains_a_released_job_before_it_is_redelivered(shell, broker):
     assert shell.run("job wait --timeout 9s", job_id).err.startswith(f"job {job_id} is delayed")
 
 
+def test_wait_reports_each_reason_that_blocks_a_running_job_once(shell, broker):
+    job_id, lease = broker.add(), broker.claim()
+
+    def block(reason):
+        return lambda: broker.block(lease, reason, "secret not found")
+
+    steps = (None, block("JobRefused"), None, block("PodNotStarting"), lambda: broker.complete(lease))
+    broker.before("WaitJob", *steps)
+    assert shell.run("job wait", job_id).err.splitlines() == [
+        f"job {job_id} is blocked: {reason}: secret not found" for reason in ("JobRefused", "PodNotStarting")
+    ]
+
+
+def test_why_explains_how_to_replace_a_pod_that_cannot_start(shell, broker):
+    job_id = broker.add()
+    broker.block(broker.claim(), "PodNotStarting", "ErrImagePull")
+    assert (
+        f"ErrImagePull. If you change the pod's spec, run `anvilmq job cancel {job_id}`"
+        in shell.run("job why", job_id).out
+    )
+
+
+def test_logs_reports_an_empty_log_on_stderr(shell, broker):
+    job_id = broker.add()
+    assert shell.run("job logs", job_id) == (0, "", f"job {job_id} has no log lines\n")
+
+
 def test_wait_does_not_explain_a_job_between_attempts(shell, broker):
     job_id = broker.add()
     broker.fail(broker.claim())
@@ -237,9 +264,9 @@ def test_wait_does_not_explain_a_job_between_attempts(shell, broker):
 def test_timeout_is_reported_even_if_the_reason_is_unavailable(shell, broker):
     job_id = broker.add()
     broker.inject("GetJob", UNREACHABLE, UNREACHABLE)
-    assert shell.run("job wait --timeout 70s", job_id) == (5, "", f"error: timed out waiting for job {job_id}\n")
+    assert shell.run("job wait --timeout 15s", job_id) == (5, "", f"error: timed out waiting for job {job_id}\n")
     polls = [(call.request.wait_ms, call.timeout_s) for call in broker.calls if call.name == "WaitJob"]
-    assert polls == [(4_000, 9), (30_000, 35), (30_000, 35), (6_000, 11)]
+    assert polls == [(4_000, 9), (5_000, 10), (5_000, 10), (1_000, 6)]
 
 
 def test_wait_survives_a_broker_outage(shell, broker):
