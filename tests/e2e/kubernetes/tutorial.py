@@ -1,9 +1,14 @@
 """Follow the Kubernetes tutorial on the test cluster."""
 
 import shutil
+import signal
+import subprocess
 import sys
 from pathlib import Path
 
+import httpx
+
+from tests.e2e.cli.commands import Running
 from tests.e2e.docs import snippets
 from tools.cluster import settings
 
@@ -30,3 +35,13 @@ def follow(directory, namespace, image, programs=_PROGRAMS):
                 name, is_assignment, _ = command.line.partition("=$(")
                 save = f" && declare -p {name} >> {variables}" if is_assignment else ""
                 shell.type(command._replace(line=command.line + save))
+    _open_dashboard(programs, kubeconfig)
+
+
+def _open_dashboard(programs, kubeconfig):
+    command = [programs / "kubectl-anvilmq", "dashboard", "--port=0", f"--kubeconfig={kubeconfig}"]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with Running(subprocess.Popen(command, env=settings.environment(), text=True, **pipes)) as dashboard:
+        page = httpx.get(dashboard.read_line("stdout"), follow_redirects=True, trust_env=False, timeout=60)
+        assert "flowtemplate-export" in page.text
+        assert dashboard.stop(signal.SIGINT).code == 0
