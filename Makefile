@@ -21,6 +21,8 @@ PYTEST = $(BIN)/pytest --numprocesses=$(JOBS) --maxprocesses=8 --dist=worksteal 
 APT_INSTALL := apt-get install -o DPkg::Lock::Timeout=600 -y -qq
 CLUSTER := PYTHONSAFEPATH= exec $(BIN)/python -m tools.cluster
 TYPED := $(wildcard operator broker dashboard sdk common proto scripts tools bench examples)
+# These directories of tests/e2e have their own targets. `make test` runs every other test.
+SEPARATE_SUITES := celery dashboard dbos disk extras failover go images kubernetes monitoring node postgres processes release s3
 
 export PYTHONSAFEPATH := 1
 # Without cached bytecode, each process that a test starts would compile all of its imports again.
@@ -41,9 +43,13 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 	@PYTHONSAFEPATH= exec $(BIN)/python -m examples.hello
 
 # One extra process keeps the cores busy while the real-process tests wait.
-test: JOBS = $(shell $(BIN)/python -c 'import os; print(getattr(os, "process_cpu_count", os.cpu_count)() + 1)')
-test: lint ## Run static checks, unit tests and real-process tests (needs no root or container engine)
-	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/release --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/go --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring --ignore=tests/e2e/extras --ignore=tests/e2e/celery --ignore=tests/e2e/dbos $(ARGS)
+test e2e-processes: JOBS = $(shell $(BIN)/python -c 'import os; print(getattr(os, "process_cpu_count", os.cpu_count)() + 1)')
+test: lint ## Run static checks, unit tests, and the CLI and the manual on a real broker (needs no root or container engine)
+	@$(PYTEST) tests $(addprefix --ignore=tests/e2e/,$(SEPARATE_SUITES)) $(ARGS)
+
+.PHONY: e2e-processes
+e2e-processes: $(STAMP) ## Kill, freeze and overload real brokers and workers (needs no root or container engine)
+	@$(PYTEST) tests/e2e/processes $(ARGS)
 
 unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 	@$(PYTEST) tests/unit $(ARGS)
@@ -52,7 +58,7 @@ unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 E2E_HOST := workflows e2e-lowest e2e-extras e2e-celery e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-failover e2e-s3 e2e-monitoring
 E2E_CONTAINERS := e2e-images e2e-cluster
 
-e2e: $(E2E_HOST) $(E2E_CONTAINERS) ## Run the tests that need other servers, a compiler or a cluster
+e2e: e2e-processes $(E2E_HOST) $(E2E_CONTAINERS) ## Run the crash tests, and the tests that need other servers, a compiler or a cluster
 
 .PHONY: list-e2e-host list-e2e-containers
 list-e2e-host:

@@ -25,7 +25,7 @@ jobs:
     - uses: actions/setup-python@v6
       with:
         python-version: ${{ matrix.python }}
-    - run: make test PYTHON=python
+    - run: make test e2e-processes PYTHON=python
 
   macos:
     runs-on: macos-15
