@@ -73,7 +73,7 @@ def read_settings(
     env = os.environ if environ is None else environ
     if token is None and token_file is None:
         token, token_file = env.get("ANVILMQ_TOKEN"), env.get("ANVILMQ_TOKEN_FILE")
-    address, tls = _parse_url(url or env.get("ANVILMQ_URL") or DEFAULT_URL)
+    address, tls = parse_url(url or env.get("ANVILMQ_URL") or DEFAULT_URL)
 
     def tls_file(variable: str, description: str, argument: str | os.PathLike[str] | None) -> Path | None:
         if argument and not tls:
@@ -120,17 +120,18 @@ def configure_grpc() -> None:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 
-def _parse_url(url: str) -> tuple[str, bool]:
+def parse_url(url: str, setting: str = "ANVILMQ_URL") -> tuple[str, bool]:
+    """Return the address and whether it uses TLS. An error names `setting`."""
     scheme, separator, rest = url.strip().rpartition("://")
     if separator and scheme not in {"anvilmq", "anvilmqs"}:
-        raise errors.SettingInvalid("ANVILMQ_URL", f"the scheme must be anvilmq:// or anvilmqs://, got {url!r}")
+        raise errors.SettingInvalid(setting, f"the scheme must be anvilmq:// or anvilmqs://, got {url!r}")
     host, port = _split_port(rest.rstrip("/"))
     if not host or not host.isascii() or set(host) & set("/@?# "):
         raise errors.SettingInvalid(
-            "ANVILMQ_URL", f"must be host:port, anvilmq://host:port or anvilmqs://host:port, got {url!r}"
+            setting, f"must be host:port, anvilmq://host:port or anvilmqs://host:port, got {url!r}"
         )
     if not port.isdecimal() or not 0 < int(port) < 2**16:
-        raise errors.SettingInvalid("ANVILMQ_URL", f"the port must be between 1 and 65535, got {url!r}")
+        raise errors.SettingInvalid(setting, f"the port must be between 1 and 65535, got {url!r}")
     return f"{host}:{port}", scheme == "anvilmqs"
 
 

@@ -1,12 +1,14 @@
 """Connecting securely, and switching between brokers in both directions."""
 
 import json
+import os
+import subprocess
 
 import pytest
 
 from anvilmq import errors
 from tests.e2e.celery import tasks
-from tests.e2e.celery.systems import System, get, wait_for
+from tests.e2e.celery.systems import APP, BIN, ROOT, System, get, wait_for
 from tests.e2e.celery.tasks import add
 from tests.support import certificates
 
@@ -47,3 +49,14 @@ def test_an_old_worker_drains_its_broker_into_the_new_one(tmp_path, journal, old
         wait_for(lambda: result.parent.state == "RETRY")
         target.start_worker("-P", "solo")
         assert get(result) == 11
+
+
+def test_an_invalid_url_is_reported_as_celerys_setting():
+    settings = {"broker_url": "anvilmq://localhost:99999"}
+    message = "broker_url: the port must be between 1 and 65535"
+    with tasks.create_app(settings) as app, pytest.raises(errors.SettingInvalid, match=message):
+        app.send_task("add", (1, 2))
+    command = [BIN / "anvilmq", "worker", "celery", "-A", APP]
+    environment = os.environ | {"SHOP_SETTINGS": json.dumps(settings)}
+    worker = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+    assert (worker.returncode, f"error: {message}" in worker.stderr) == (2, True), worker.stderr

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 
 from celery import _state
 
+from anvilmq._transport.settings import parse_url
 from anvilmq.app import Anvil
 
 T = TypeVar("T")
@@ -32,6 +33,8 @@ def connect(url: str, options: dict[str, Any]) -> Anvil:
 
 @functools.cache
 def _app(url: str | None, *credentials: Any) -> Anvil:
+    if url is not None:
+        parse_url(url, "broker_url")
     return Anvil(url, **dict(zip(CREDENTIALS, credentials, strict=True)))
 
 
