@@ -187,7 +187,7 @@ def run_command(environment: Environment, shared: dict[str, Any], command: Comma
         return exits.FAILED
     except AnvilError as error:
         explanation = environment.explain_error and environment.explain_error(error)
-        terminal.error(f"error: {explanation or describe_error(error)}")
+        terminal.error(terminal.with_program(f"error: {explanation or describe_error(error)}"))
         return exits.for_error(error)
     return code or exits.SUCCESS
 

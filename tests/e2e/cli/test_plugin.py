@@ -143,6 +143,10 @@ def test_a_resource_that_was_not_applied_is_not_reported_as_missing(plugin, comm
     assert "'reprot' not found" in plugin.run(f"{command} reprot", code=3)
 
 
+def test_remedies_name_the_plugin_and_its_namespace(plugin):
+    assert "`kubectl anvilmq --namespace=shop flow template apply`" in plugin.run("-n shop flow template get x", code=3)
+
+
 def test_a_broker_that_is_being_created_is_not_reported_as_missing(plugin):
     plugin.cluster["secret/anvilmq-binding"] = None
     plugin.cluster["brokers.anvilmq.io,jobschedulers.anvilmq.io,flowtemplates.anvilmq.io"] = [{"kind": "JobScheduler"}]

@@ -6,14 +6,11 @@ import contextlib
 import os
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, TextIO
+from typing import Literal, TextIO
 
 from anvilmq.cli.exits import FAILED, CommandExit, UsageError
-
-if TYPE_CHECKING:
-    pass
 
 
 class Terminal:
@@ -29,6 +26,7 @@ class Terminal:
         stderr: TextIO | None = None,
         *,
         quiet: bool = False,
+        program: Callable[[], str] = lambda: "anvilmq",
     ) -> None:
         # A stream is None if the process started with it closed. The stdout fallback is read-only so that writes fail
         # instead of silently discarding results.
@@ -36,6 +34,11 @@ class Terminal:
         self.stdout = stdout or sys.stdout or _open_devnull("r")
         self.stderr = stderr or sys.stderr or _open_devnull("w")
         self.quiet = quiet
+        self._program = program
+
+    def with_program(self, text: str) -> str:
+        """Make the commands that a message suggests start with the user's program, such as the kubectl plugin."""
+        return text.replace("`anvilmq ", f"`{self._program()} ")
 
     @property
     def out_is_tty(self) -> bool:
@@ -76,7 +79,7 @@ class Terminal:
     def note(self, line: str) -> None:
         """Write a line to stderr unless --quiet is set."""
         if not self.quiet:
-            self.error(line)
+            self.error(self.with_program(line))
 
     def error(self, line: str) -> None:
         """Write a line to stderr, escaping control characters."""

@@ -23,6 +23,11 @@ class Kubectl:
     def __init__(self) -> None:
         self.options: dict[str, list[str]] = {}
 
+    @property
+    def flags(self) -> list[str]:
+        """The user's cluster options as arguments."""
+        return [f"{flag}={value}" for flag, values in self.options.items() for value in values]
+
     def get(self, resource: str, *flags: str, optional: bool = False) -> dict[str, Any]:
         """Return an object or list, or an empty dictionary if it does not exist.
 
@@ -85,4 +90,4 @@ class Kubectl:
         program = shutil.which("kubectl")
         if program is None:
             raise exits.CommandExit(exits.USAGE, "error: kubectl was not found; install it and add it to the PATH")
-        return [program, *(f"{flag}={value}" for flag, values in self.options.items() for value in values), *arguments]
+        return [program, *self.flags, *arguments]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from contextlib import ExitStack
 from functools import cache, partial
@@ -35,7 +36,8 @@ _CLUSTER_OPTIONS: Final = {
 def main() -> NoReturn:
     """Run the `kubectl-anvilmq` console script."""
     reduce_garbage_collection(sys.argv[1:])
-    kubectl, terminal = Kubectl(), Terminal()
+    kubectl = Kubectl()
+    terminal = Terminal(program=lambda: shlex.join(["kubectl", "anvilmq", *kubectl.flags]))
     with ExitStack() as stack:
 
         @cache

@@ -35,5 +35,5 @@ def unapplied_resource(kubectl: Kubectl, error: AnvilError) -> str | None:
                 if (condition["type"], condition["status"]) == ("Ready", "False")
             )
             cause = next(causes, "the operator has not applied it yet")
-            return f"{kind} {name!r} is not ready: {cause} ({error.reason})"
+            return f"{kind} {name!r} is not ready: {cause}"
     return None
