@@ -9,6 +9,8 @@ import msgspec
 
 from anvilmq_broker.domain.commands import Query, QueryResult
 from anvilmq_broker.domain.jobs import view
+from anvilmq_broker.domain.messages.common import Blocked
+from anvilmq_broker.domain.messages.flows import FlowFound, FlowTree, GetFlow
 from anvilmq_broker.domain.messages.jobs import GetJob, JobFound, JobPage, JobRecord, ListJobs, Wait, WaitJob
 from anvilmq_broker.domain.messages.maintenance import GetInfo, Info
 from anvilmq_broker.domain.messages.owners import DefinitionPage, DefinitionRecord, ListDefinitions
@@ -68,6 +70,8 @@ class Reader:
                 return self.get_jobs([query], now_ms)[0]
             case ListJobs():
                 return self._annotate_page(self._store.query(query, now_ms))
+            case GetFlow():
+                return self._annotate_flow(self._store.query(query, now_ms))
             case GetScheduler() | ListSchedulers() | ListDefinitions():
                 return self._annotate_schedulers(self._store.query(query, now_ms), now_ms)
             case _:
@@ -111,6 +115,12 @@ class Reader:
         jobs = self._with_leases(jobs)
         finished_ms = response.next_finished_ms if len(jobs) == len(response.jobs) else jobs[-1].finished_at_ms
         return msgspec.structs.replace(response, jobs=jobs, next=after, next_finished_ms=finished_ms)
+
+    def _annotate_flow(self, response: QueryResult) -> QueryResult:
+        if not isinstance(response, FlowFound) or not response.counts.get(State.ACTIVE):
+            return response
+        blocked = {item.job.number: item for item in self._store.blocked_jobs()}
+        return FlowFound(_with_blocked(response.root, blocked), response.counts) if blocked else response
 
     def _annotate_queues(self, response: QueryResult, now_ms: int) -> QueryResult:
         if not isinstance(response, QueuePage):
@@ -173,6 +183,11 @@ class Reader:
             else job
             for job in jobs
         ]
+
+
+def _with_blocked(node: FlowTree, blocked: dict[int, Blocked]) -> FlowTree:
+    job = msgspec.structs.replace(node.job, blocked=blocked.get(node.job.number))
+    return msgspec.structs.replace(node, job=job, children=[_with_blocked(child, blocked) for child in node.children])
 
 
 def _truncate(jobs: list[JobRecord], next: int | None) -> tuple[list[JobRecord], int | None]:

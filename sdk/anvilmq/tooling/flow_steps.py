@@ -69,6 +69,11 @@ class FlowStep(NamedTuple):
         return _PHASES.get(job.state, "pending")
 
     @property
+    def status(self) -> str:
+        """The phase, or "blocked" if a worker reports that the step or a job inside it cannot progress."""
+        return "blocked" if self.phase == "running" and any(blocked_jobs(self.node)) else self.phase
+
+    @property
     def items(self) -> str:
         """The progress of a started loop, such as "196 completed, 4 failed", or an empty string."""
         job, counts, step = self.job, self.node.item_counts, self.node.step
@@ -143,12 +148,13 @@ def in_running_order(root: flows.FlowTree) -> list[FlowStep]:
 def outline(root: flows.FlowTree, *, fold: bool = True, parents: tuple[str, ...] = ()) -> Iterator[FlowStep]:
     """Yield the steps in running order, each followed by the steps or items inside it.
 
-    With `fold`, an inner loop lists only its first failed items, and the first ones that contain a waiting approval.
+    With `fold`, an inner loop lists only its first failed items, and the first ones that are blocked or need approval.
     """
     steps = in_running_order(root)
     if fold and parents and root.step.kind == flows.STEP_KIND_FOR_EACH:
         failed = [item for item in steps if item.phase == "failed"]
-        steps = failed[:_MAX_ITEMS] + [item for item in steps if awaits_approval(item.node)][:_MAX_ITEMS]
+        held = [item for item in steps if item.status == "blocked" or awaits_approval(item.node)]
+        steps = failed[:_MAX_ITEMS] + held[:_MAX_ITEMS]
     for step in steps:
         yield step._replace(parents=parents)
         if step.is_loop or is_graph(step.node):
@@ -158,6 +164,14 @@ def outline(root: flows.FlowTree, *, fold: bool = True, parents: tuple[str, ...]
 def awaits_approval(node: flows.FlowTree) -> bool:
     """Return whether a node or one of its descendants is waiting for its signal."""
     return FlowStep("", node, ()).phase == "awaiting_signal" or any(map(awaits_approval, node.children))
+
+
+def blocked_jobs(node: flows.FlowTree) -> Iterator[types.Job]:
+    """Yield the jobs in a tree that their workers report as blocked."""
+    if node.job.blocked.reason:
+        yield node.job
+    for child in node.children:
+        yield from blocked_jobs(child)
 
 
 def describe_flow(root: flows.FlowTree) -> str:

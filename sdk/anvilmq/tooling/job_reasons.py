@@ -32,11 +32,7 @@ def explain_state(job: types.Job, now_ms: int) -> str:
     state = proto_values.enum_label(types.JobState, job.state)
     if job.blocked.reason:
         since = time_text.short(now_ms - job.blocked.since_at_ms)
-        text = f"active on worker {job.worker_id}, but blocked for {since}: {describe_blocked(job.blocked)}"
-        remedy = (
-            f"If you change the pod's spec, run `anvilmq job cancel {job.job_id}`, because this pod keeps the old one"
-        )
-        return f"{text.rstrip('.')}. {remedy}" if job.blocked.reason == "PodNotStarting" else text
+        return f"active on worker {job.worker_id}, but blocked for {since}: {_cause_and_remedy(job)}"
     if job.state == types.JOB_STATE_ACTIVE:
         return f"active on worker {job.worker_id}, lease expires {_when(job.lease_expires_at_ms, now_ms)}"
     if job.finished_at_ms:
@@ -50,6 +46,19 @@ def explain_state(job: types.Job, now_ms: int) -> str:
 def describe_blocked(blocked: types.Blocked) -> str:
     """Return a worker's reason for being blocked, followed by its message."""
     return ": ".join(filter(None, (blocked.reason, blocked.message)))
+
+
+def explain_blocked(job: types.Job) -> str:
+    """Return a sentence that names a blocked job and its cause."""
+    return f"job {job.job_id} is blocked: {_cause_and_remedy(job)}"
+
+
+def _cause_and_remedy(job: types.Job) -> str:
+    cause = describe_blocked(job.blocked)
+    if job.blocked.reason != "PodNotStarting":
+        return cause
+    remedy = f"If you change the pod's spec, run `anvilmq job cancel {job.job_id}` and start a new run"
+    return f"{cause.rstrip('.')}. {remedy}"
 
 
 def explain_wait(job: types.Job, now_ms: int) -> str:

@@ -2,9 +2,13 @@
 
 import json
 
+import pytest
+
 from anvilmq.tooling.pod_progress import POD_KEY
+from anvilmq_proto.v1.flow_service_pb2 import AddFlowRequest
 from anvilmq_proto.v1.types_pb2 import Blocked
 from anvilmq_proto.v1.worker_service_pb2 import ReportProgressRequest
+from tests.support import graphs
 from tests.support.dashboard_site import text_of
 from tests.unit.dashboard.test_durable_jobs import settle
 
@@ -29,3 +33,16 @@ async def test_blocked_job_shows_the_cause_as_text(site):
     await site.admin.report_progress(ReportProgressRequest(job_id=job_id, lease_token=job.lease_token, blocked=blocked))
     response = await site.http.get(f"/jobs/{job_id}")
     assert 'PodNotStarting secret "<b>" not found' in text_of(response)
+
+
+@pytest.mark.parametrize("kind", ["graph", "tree"])
+async def test_flow_page_shows_what_blocks_a_step(site, kind):
+    leaf = {"key": "load", "job": {"queue": "batch", "name": "load"}}
+    tree = {"job": {"queue": "batch", "name": "report"}, "children": [leaf]}
+    root = graphs.root(graphs.step("load", job={"queue": "batch"})) if kind == "graph" else tree
+    flow_id = (await site.admin.add_flow(AddFlowRequest(root=root))).flow_id
+    (job,) = await site.claim("batch")
+    lease, blocked = {"job_id": job.job_id, "lease_token": job.lease_token}, Blocked(reason="JobRefused", message="<b>")
+    await site.admin.report_progress(ReportProgressRequest(**lease, blocked=blocked))
+    text = await site.read(f"/flows/{flow_id}")
+    assert ("Blocked" in text, "JobRefused: <b>" in text) == (True, True)

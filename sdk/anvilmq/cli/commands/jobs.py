@@ -103,14 +103,17 @@ async def get_job(cli: Cli, job_id: JobId) -> None:
 
 async def why(cli: Cli, job_id: JobId) -> None:
     """Explain why a job is in its current state."""
+    from anvilmq.cli.operations import step_lookup
     from anvilmq.cli.output import job_views
     from anvilmq.tooling import job_reasons
 
     async with cli.admin() as admin:
         job = await _get(admin, job_id)
+        blocked = await step_lookup.blocked_descendant(admin, job)
     sentence = job_reasons.explain_state(job, cli.now_ms())
+    sentence += f"; {job_reasons.explain_blocked(blocked)}" if blocked else ""
     if cli.printer.format.is_table:
-        cli.terminal.out(sentence)
+        cli.terminal.out(cli.terminal.with_program(sentence))
     elif cli.printer.format is Format.NAME:
         cli.terminal.out(job.job_id)
     else:

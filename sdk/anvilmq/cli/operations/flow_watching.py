@@ -62,7 +62,7 @@ def _lines(flow: GetFlowResponse, now_ms: int, *, fold: bool = True, as_steps: b
 def progress_line(flow: GetFlowResponse) -> str:
     """Summarize the flow's progress in one line."""
     if flow_steps.is_graph(flow.root):
-        phases = Counter(step.phase for step in flow_steps.in_running_order(flow.root))
+        phases = Counter(step.status for step in flow_steps.in_running_order(flow.root))
         return f"steps: {', '.join(f'{count} {phase}' for phase, count in phases.items())}"
     return f"{flow_views.progress_text(flow.counts)} finished: {flow_views.counts_text(flow.counts)}"
 
@@ -74,6 +74,7 @@ class _LiveProgress:
         self._cli = cli
         self._reported_at = cli.clock.monotonic()
         self._live: rich.live.Live | None = None
+        self._reported_job = ""
         self.last = GetFlowResponse()
 
     def __enter__(self) -> Self:
@@ -100,3 +101,6 @@ class _LiveProgress:
         elif self._cli.clock.monotonic() - self._reported_at >= REPORT_INTERVAL_S:
             self._reported_at = self._cli.clock.monotonic()
             self._cli.terminal.note(f"flow {flow.root.job.job_id}: {progress_line(flow)}")
+            if (job := next(flow_steps.blocked_jobs(flow.root), None)) and job.job_id != self._reported_job:
+                self._reported_job = job.job_id
+                self._cli.terminal.note(job_reasons.explain_blocked(job))

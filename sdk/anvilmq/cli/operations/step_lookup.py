@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from anvilmq import errors
 from anvilmq.cli import exits
 from anvilmq.tooling import flow_steps
 from anvilmq_proto.v1 import types_pb2
@@ -12,11 +14,21 @@ from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_SIGNAL, FlowTree, GetFlo
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
+    from anvilmq_proto.v1.types_pb2 import Job
 
 
 async def fetch(admin: Admin, job_id: str) -> GetFlowResponse:
     """Return the whole flow that a job belongs to."""
     return await admin.get_flow(GetFlowRequest(job_id=job_id, from_root=True, depth=100, max_children=1_000))
+
+
+async def blocked_descendant(admin: Admin, job: Job) -> Job | None:
+    """Return a blocked job that this job is waiting for, if the token can see one."""
+    if job.pending_children:
+        with contextlib.suppress(errors.CallError):
+            flow = await admin.get_flow(GetFlowRequest(job_id=job.job_id, depth=100, max_children=1_000))
+            return next(flow_steps.blocked_jobs(flow.root), None)
+    return None
 
 
 def named(root: FlowTree, name: str) -> str:

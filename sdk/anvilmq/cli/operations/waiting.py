@@ -106,7 +106,7 @@ class Waiter:
 
     def _report_blocked(self, job: Job) -> None:
         if job.blocked.reason not in ("", self._blocked_reason):
-            self._retrier.note(f"job {job.job_id} is blocked: {job_reasons.describe_blocked(job.blocked)}")
+            self._retrier.note(job_reasons.explain_blocked(job))
         self._blocked_reason = job.blocked.reason
 
     def _poll_ms(self, max_ms: int) -> int:

@@ -7,7 +7,7 @@ from typing import Final
 
 from anvilmq.cli.output import flow_trees, job_views
 from anvilmq.cli.output.tables import one_line, truncate, width
-from anvilmq.tooling import flow_steps, proto_values, time_text
+from anvilmq.tooling import flow_steps, job_reasons, proto_values, time_text
 from anvilmq.tooling.flow_steps import FlowStep
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import types_pb2 as types
@@ -18,13 +18,13 @@ _HEADER: Final = ("STEP", "STATE", "TIME", "TIMELINE", "DETAILS")
 
 
 def lines(root: flows.FlowTree, now_ms: int, *, fold: bool = True) -> list[str]:
-    """Return a title and a table of the steps. With `fold`, only the first failed items of a loop are listed."""
+    """Return a title and a table of the steps. With `fold`, only the first failed or held items of a loop are listed."""
     steps = list(flow_steps.outline(root, fold=fold))
     start, length = flow_steps.time_range(root, steps, now_ms)
     finished = {(*step.parents, step.name) for step in steps if step.job.finished_at_ms}
     rows: list[Sequence[str]] = [_HEADER]
     for step in steps:
-        details = f"{_details(step, finished, now_ms)}  {step.job.job_id if step.is_item else ''}".strip()
+        details = f"{_details(step, finished, now_ms)}  {step.job.job_id if step.is_item or step.job.blocked.reason else ''}".strip()
         rows.append(("  " * len(step.parents) + _label(step), *_progress(step, start, length, now_ms), details))
     widths = [max(width(row[column]) for row in rows) for column in range(len(_HEADER))]
     padded = ([cell + " " * (size - width(cell)) for cell, size in zip(row, widths, strict=True)] for row in rows)
@@ -82,7 +82,7 @@ def _progress(step: FlowStep, start: int, length: int, now_ms: int) -> tuple[str
         return step.phase, "", "·" * TIMELINE_WIDTH
     first, last = (min(TIMELINE_WIDTH - 1, (at_ms - start) * TIMELINE_WIDTH // length) for at_ms in span)
     bar = ("·" * first + "█" * (last - first + 1)).ljust(TIMELINE_WIDTH, "·")
-    return step.phase, time_text.short(span[1] - span[0]), bar
+    return step.status, time_text.short(span[1] - span[0]), bar
 
 
 def _details(step: FlowStep, finished: set[tuple[str, ...]], now_ms: int) -> str:
@@ -97,6 +97,8 @@ def _details(step: FlowStep, finished: set[tuple[str, ...]], now_ms: int) -> str
         facts.append(f"waiting for {waiting[0]}" + (f" and {len(waiting) - 1} more" if len(waiting) > 1 else ""))
     elif step.phase == "awaiting_signal":
         facts.append(f"run `anvilmq flow approve {job.flow_id} {step.path}`")
+    elif job.blocked.reason:
+        facts.append(job_reasons.describe_blocked(job.blocked))
     elif step.phase == "skipped":
         facts.append(job.finish_message.removeprefix("skipped "))
     elif step.phase in ("failed", "cancelled"):

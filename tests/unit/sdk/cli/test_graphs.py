@@ -83,6 +83,19 @@ def test_rejected_step_skips_its_dependents_and_fails_the_flow(shell, broker, fl
     assert "wrong" in shell.run("job get", step_ids[2]).out
 
 
+def test_a_blocked_item_is_shown_with_its_cause(shell, broker, flow_id):
+    lease = broker.claim("etl")
+    broker.block(lease, "JobRefused", "exceeded quota")
+    cause = f"job {lease['job_id']} is blocked: JobRefused: exceeded quota"
+    loop, item = (line for line in shell.run("flow steps", flow_id).lines if " blocked " in line)
+    assert (loop.split()[0], item.split()[0], "JobRefused: exceeded quota" in item) == ("convert", "[0]", True)
+    assert cause in shell.run("job why", flow_id).out
+    progress = shell.run("flow watch --timeout 12s", flow_id).err
+    assert (progress.count(cause), "1 blocked" in progress) == (1, True)
+    broker.block(lease, "", "")
+    assert "blocked" not in shell.run("flow steps", flow_id).out
+
+
 def test_a_failed_item_is_shown_and_the_flow_can_be_retried_from_a_step(shell, broker, flow_id):
     broker.fail(broker.claim("etl"), "bad \x1b[2Jfile")
     drawn = shell.run("flow steps", flow_id, tty=True).out

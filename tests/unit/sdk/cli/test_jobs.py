@@ -234,10 +234,10 @@ def test_wait_reports_each_reason_that_blocks_a_running_job_once(shell, broker):
     def block(reason):
         return lambda: broker.block(lease, reason, "secret not found")
 
-    steps = (None, block("JobRefused"), None, block("PodNotStarting"), lambda: broker.complete(lease))
+    steps = (None, block("JobRefused"), None, block("NodeNotReady"), lambda: broker.complete(lease))
     broker.before("WaitJob", *steps)
     assert shell.run("job wait", job_id).err.splitlines() == [
-        f"job {job_id} is blocked: {reason}: secret not found" for reason in ("JobRefused", "PodNotStarting")
+        f"job {job_id} is blocked: {reason}: secret not found" for reason in ("JobRefused", "NodeNotReady")
     ]
 
 
