@@ -66,8 +66,8 @@ def main() -> NoReturn:
 
 
 def reduce_garbage_collection(arguments: Sequence[str]) -> None:
-    """Avoid collections during imports and at exit, unless the command may run the user's application."""
-    if {"worker", "outbox"}.isdisjoint(arguments):
+    """Avoid collections during imports and at exit, unless the command is a server or runs the user's application."""
+    if {"dashboard", "dev", "outbox", "worker"}.isdisjoint(arguments):
         gc.set_threshold(100_000)
         atexit.register(gc.freeze)
 

@@ -24,7 +24,8 @@ def lines(root: flows.FlowTree, now_ms: int, *, fold: bool = True) -> list[str]:
     finished = {(*step.parents, step.name) for step in steps if step.job.finished_at_ms}
     rows: list[Sequence[str]] = [_HEADER]
     for step in steps:
-        details = f"{_details(step, finished, now_ms)}  {step.job.job_id if step.is_item or step.job.blocked.reason else ''}".strip()
+        job_id = step.job.job_id if step.is_item or step.job.blocked.reason else ""
+        details = f"{_details(step, finished, now_ms)}  {job_id}".strip()
         rows.append(("  " * len(step.parents) + _label(step), *_progress(step, start, length, now_ms), details))
     widths = [max(width(row[column]) for row in rows) for column in range(len(_HEADER))]
     padded = ([cell + " " * (size - width(cell)) for cell, size in zip(row, widths, strict=True)] for row in rows)

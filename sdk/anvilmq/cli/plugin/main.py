@@ -53,9 +53,8 @@ def main() -> NoReturn:
             partial(pool_reports, kubectl),
             partial(unapplied_resource, kubectl),
         )
-        sys.exit(
-            run(sys.argv[1:], environment, build_command(kubectl, selected_group(sys.argv[1:])), "kubectl anvilmq")
-        )
+        command = build_command(kubectl, selected_group(sys.argv[1:]))
+        sys.exit(run(sys.argv[1:], environment, command, "kubectl anvilmq"))
 
 
 def build_command(kubectl: Kubectl, only: str | None = None) -> Any:
