@@ -24,7 +24,9 @@ async def steps(
     cli: Cli,
     flow_id: FlowId,
     *,
-    unfolded: Annotated[bool, option("--all", "List every item of a loop, and not only failed ones.")] = False,
+    unfolded: Annotated[
+        bool, option("--all", "List every item of a loop, and not only those that need attention.")
+    ] = False,
 ) -> None:
     """Show a flow in running order, with durations and a timeline.
 

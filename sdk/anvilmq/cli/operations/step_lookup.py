@@ -14,19 +14,18 @@ from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_SIGNAL, FlowTree, GetFlo
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
-    from anvilmq_proto.v1.types_pb2 import Job
 
 
-async def fetch(admin: Admin, job_id: str) -> GetFlowResponse:
-    """Return the whole flow that a job belongs to."""
-    return await admin.get_flow(GetFlowRequest(job_id=job_id, from_root=True, depth=100, max_children=1_000))
+async def fetch(admin: Admin, job_id: str, *, from_root: bool = True) -> GetFlowResponse:
+    """Return the whole flow that a job belongs to, or without `from_root` only the job and its descendants."""
+    return await admin.get_flow(GetFlowRequest(job_id=job_id, from_root=from_root, depth=100, max_children=1_000))
 
 
-async def blocked_descendant(admin: Admin, job: Job) -> Job | None:
+async def blocked_descendant(admin: Admin, job: types_pb2.Job) -> types_pb2.Job | None:
     """Return a blocked job that this job is waiting for, if the token can see one."""
     if job.pending_children:
         with contextlib.suppress(errors.CallError):
-            flow = await admin.get_flow(GetFlowRequest(job_id=job.job_id, depth=100, max_children=1_000))
+            flow = await fetch(admin, job.job_id, from_root=False)
             return next(flow_steps.blocked_jobs(flow.root), None)
     return None
 

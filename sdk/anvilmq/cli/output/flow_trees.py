@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from anvilmq.cli.output import job_views
-from anvilmq.cli.output.tables import one_line
+from anvilmq.cli.output.tables import one_line, truncate
 from anvilmq.tooling import job_reasons, time_text
 from anvilmq_proto.v1 import types_pb2 as types
 
@@ -87,7 +87,7 @@ def _facts(tree: FlowTree, now_ms: int) -> Iterator[str]:
         yield f"waiting for {job.pending_children} of {job.child_count}"
         yield _blocking(tree.children)
     if job.blocked.reason:
-        yield f"blocked: {job_reasons.describe_blocked(job.blocked)}"[:MAX_REASON_LENGTH]
+        yield truncate(one_line(f"blocked: {job_reasons.describe_blocked(job.blocked)}"), MAX_REASON_LENGTH)
     if job.attempt > 1:
         yield f"attempt {job.attempt}"
     if job.state == types.JOB_STATE_ACTIVE:

@@ -17,6 +17,11 @@ from anvilmq.cli.plugin import forwarder
 _UNAVAILABLE = ("(Forbidden)", "doesn't have a resource type")
 
 
+def ready_condition(resource: dict[str, Any]) -> dict[str, Any]:
+    """Return a resource's Ready condition, or an empty dictionary if it has none yet."""
+    return next((item for item in resource.get("status", {}).get("conditions", ()) if item["type"] == "Ready"), {})
+
+
 class Kubectl:
     """A kubectl client. `options` maps flags such as "--namespace" to their values."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from anvilmq.cli.plugin.kubectl import Kubectl
+from anvilmq.cli.plugin.kubectl import Kubectl, ready_condition
 
 if TYPE_CHECKING:
     from anvilmq.errors import AnvilError
@@ -29,11 +29,8 @@ def unapplied_resource(kubectl: Kubectl, error: AnvilError) -> str | None:
     kind, name = _KINDS[error.reason], error.metadata.get("name")
     for resource in kubectl.get(f"{kind.lower()}s.anvilmq.io", optional=True).get("items", ()):
         if resource["metadata"]["name"] == name:
-            causes = (
-                f"{condition['reason']}: {condition['message']}"
-                for condition in resource.get("status", {}).get("conditions", ())
-                if (condition["type"], condition["status"]) == ("Ready", "False")
-            )
-            cause = next(causes, "the operator has not applied it yet")
+            ready, cause = ready_condition(resource), "the operator has not applied it yet"
+            if ready.get("status") == "False":
+                cause = f"{ready['reason']}: {ready['message']}"
             return f"{kind} {name!r} is not ready: {cause}"
     return None

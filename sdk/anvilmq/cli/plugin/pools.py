@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from anvilmq.cli.context import PoolReport
-from anvilmq.cli.plugin.kubectl import Kubectl
+from anvilmq.cli.plugin.kubectl import Kubectl, ready_condition
 
 
 def pool_reports(kubectl: Kubectl) -> list[PoolReport]:
@@ -15,8 +15,8 @@ def pool_reports(kubectl: Kubectl) -> list[PoolReport]:
 
 def _report(pool: dict[str, Any]) -> PoolReport:
     name, status = pool["metadata"]["name"], pool.get("status", {})
-    ready = next((item for item in status.get("conditions", ()) if item["type"] == "Ready"), None)
-    if ready is None or status["observedGeneration"] != pool["metadata"]["generation"]:
+    ready = ready_condition(pool)
+    if not ready or status["observedGeneration"] != pool["metadata"]["generation"]:
         return PoolReport(name, "the operator has not applied the latest spec", is_ready=False)
     parts = [ready["reason"], f"{status['workers']} replicas ready"]
     if "demand" in status:
