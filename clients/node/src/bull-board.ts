@@ -1,3 +1,4 @@
+import * as internal from "./common/internal";
 import "./bull-board-version";
 import { BaseAdapter } from "@bull-board/api/dist/queueAdapters/base.js";
 import type * as board from "@bull-board/api/typings/app";
@@ -35,7 +36,9 @@ function rethrowWithStatus(error: unknown): never {
 
 async function retry(queue: Queue, job: Job, state: string | undefined): Promise<void> {
   const expected = (await job.getState()) === "cancelled" ? undefined : state === "completed" ? state : "failed";
-  await retryDespiteDuplicate(queue.connection, job.queueName, job.deduplicationId, () => job.retry(expected));
+  await retryDespiteDuplicate(queue[internal.connection], job.queueName, job.deduplicationId, () =>
+    job.retry(expected),
+  );
 }
 
 function toBoardJob(queue: Queue, job: Job, parent?: { id: string; queue: string }): board.QueueJob {
@@ -102,7 +105,9 @@ export class AnvilMQAdapter extends BaseAdapter {
     const job = await this.queue.getJob(id);
     if (!job?.parentId) return job && toBoardJob(this.queue, job);
     // The job can still be shown if its parent is in a queue that the token cannot read.
-    const parent = (await this.queue.connection.call("GetJob", { jobId: job.parentId }).catch(() => undefined))?.job;
+    const parent = (
+      await this.queue[internal.connection].call("GetJob", { jobId: job.parentId }).catch(() => undefined)
+    )?.job;
     return toBoardJob(
       this.queue,
       job,
@@ -140,7 +145,7 @@ export class AnvilMQAdapter extends BaseAdapter {
     name: string,
     repeat: board.JobSchedulerRepeatOptions,
   ): Promise<board.JobSchedulerUpdateResult> {
-    const { connection } = this.queue;
+    const connection = this.queue[internal.connection];
     const spec = (await connection.call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler?.spec;
     if (spec?.job?.queue !== this.queue.brokerName) return "not-found";
     try {
@@ -158,7 +163,7 @@ export class AnvilMQAdapter extends BaseAdapter {
   /** Returns the part of BullMQ's FlowProducer that the flow view uses. */
   async getFlowProducer() {
     const { queue } = this;
-    const { connection } = queue;
+    const connection = queue[internal.connection];
     const toNode = ({ job, children }: FlowTree): object => ({
       job: job && toBoardJob(queue, new Job(queue, job.jobId, job)),
       children: children.map(toNode),

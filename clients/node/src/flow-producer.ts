@@ -1,7 +1,9 @@
 import { randomUUID } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { status } from "@grpc/grpc-js";
+import { defineAliases } from "./common/aliases";
 import { AnvilError, ignoreNotFound } from "./common/errors";
+import * as internal from "./common/internal";
 import { toBrokerName } from "./common/names";
 import { toJson, type Untyped } from "./common/payloads";
 import { checkTelemetry, injectContext, type Telemetry } from "./common/telemetry";
@@ -47,7 +49,9 @@ const checkOptions = shape({ connection: anything, prefix: text, name: text, tel
 /** Adds flows, which are graphs of steps, or trees of jobs in which each parent runs after its children. */
 export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   /** @internal The producer's jobs share this connection. */
-  readonly connection: Connection;
+  readonly [internal.connection]: Connection;
+  /** @deprecated */
+  declare connection: Untyped;
   readonly #options: FlowProducerOptions;
   readonly #writer: FlowWriter;
 
@@ -55,8 +59,8 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     super();
     checkOptions(options, "options");
     this.#options = options;
-    this.connection = new Connection(readSettings(options.connection));
-    this.#writer = new FlowWriter(this.connection);
+    this[internal.connection] = new Connection(readSettings(options.connection));
+    this.#writer = new FlowWriter(this[internal.connection]);
   }
 
   get opts(): FlowProducerOptions {
@@ -89,7 +93,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     const queue = jobs[0]?.queue;
     if (!queue) return this.getGraph(id);
     return new GraphRun(
-      this.connection,
+      this[internal.connection],
       id,
       new Job(this, id, { queue, name: graph.name, data: Buffer.alloc(0) }),
       shape,
@@ -99,10 +103,10 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   /** Returns a flow by its ID, such as one that another program or a scheduler started. */
   async getGraph<Result = Untyped>(id: string): Promise<GraphRun<Result>> {
     text(id, "id");
-    const { job } = await this.connection.call("GetJob", { jobId: id, view: api.JobView.BASIC });
+    const { job } = await this[internal.connection].call("GetJob", { jobId: id, view: api.JobView.BASIC });
     if (job?.flowId !== id)
       throw new TypeError(`id: ${id} is a job, not a flow${job?.flowId && `. Use ${job.flowId}`}`);
-    return new GraphRun(this.connection, id, new Job(this, id, job));
+    return new GraphRun(this[internal.connection], id, new Job(this, id, job));
   }
 
   /** Creates or updates a template, and returns whether it changed. Its steps can use `param` and `templateRun`. */
@@ -110,10 +114,10 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     if (!(graph instanceof Graph)) throw new TypeError("graph: must be a Graph");
     const message = graph.toMessage(this.#options.prefix);
     const template = toTemplate(name, message, options);
-    await this.connection.require(...graphFeatures(message));
-    if (template.updatePolicy) await this.connection.require("pinned_runs");
-    if (template.concurrency) await this.connection.require("run_limits");
-    const { outcome } = await this.connection.call("UpsertFlowTemplate", { template });
+    await this[internal.connection].require(...graphFeatures(message));
+    if (template.updatePolicy) await this[internal.connection].require("pinned_runs");
+    if (template.concurrency) await this[internal.connection].require("run_limits");
+    const { outcome } = await this[internal.connection].call("UpsertFlowTemplate", { template });
     return outcome !== api.UpsertOutcome.UNCHANGED;
   }
 
@@ -129,7 +133,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     const runKey = options.runKey ?? `anvilmq:${randomUUID()}`;
     const request = { template: name, parametersJson: toJson(params, "params"), runKey, headers: options.headers };
     injectContext(this.#options.telemetry, [request]);
-    return this.getGraph((await this.connection.call("RunFlowTemplate", request)).flowId);
+    return this.getGraph((await this[internal.connection].call("RunFlowTemplate", request)).flowId);
   }
 
   /** Creates or replaces a scheduler that runs a stored template. Its ID must differ from those of job schedulers. */
@@ -148,14 +152,14 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
       const message = `scheduler '${id}' belongs to a queue. Use an ID that is unique across queues and flows`;
       throw new AnvilError({ code: status.ALREADY_EXISTS, reason: "NAME_CONFLICT", message });
     }
-    const { scheduler } = await this.connection.call("UpsertScheduler", { scheduler: { name: id, spec } });
+    const { scheduler } = await this[internal.connection].call("UpsertScheduler", { scheduler: { name: id, spec } });
     return fromScheduler(scheduler as api.Scheduler);
   }
 
   /** Deletes a template's scheduler, and keeps its flows and the template. Returns whether it existed. */
   async removeTemplateScheduler(id: string): Promise<boolean> {
     if (!(await this.#findScheduler(id))?.spec?.flow) return false;
-    await this.connection.call("DeleteScheduler", { name: id, allowMissing: true });
+    await this[internal.connection].call("DeleteScheduler", { name: id, allowMissing: true });
     return true;
   }
 
@@ -163,29 +167,29 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   async getApprovals(filter: { queueName?: string; flowId?: string; limit?: number } = {}): Promise<Approval[]> {
     shape({ queueName: text, flowId: text, limit: integer(1) })(filter, "filter");
     const queue = filter.queueName && toBrokerName(filter.queueName, this.#options.prefix);
-    return listApprovals(this.connection, { queue, jobId: filter.flowId }, filter.limit ?? 100);
+    return listApprovals(this[internal.connection], { queue, jobId: filter.flowId }, filter.limit ?? 100);
   }
 
   /** Returns a job with its descendants, or undefined if the queue has no such job. */
   getFlow(query: FlowQuery): Promise<JobNode | undefined> {
     const queue = toBrokerName(query.queueName, query.prefix ?? this.#options.prefix);
-    return readFlow(this.connection, queue, query, (fields) => new Job(this, fields.jobId, fields));
+    return readFlow(this[internal.connection], queue, query, (fields) => new Job(this, fields.jobId, fields));
   }
 
   /** Resolves once the broker responds. Calling this is optional. */
   async waitUntilReady(): Promise<void> {
-    await this.connection.call("GetServerInfo", {});
+    await this[internal.connection].call("GetServerInfo", {});
   }
 
   /** Waits for pending adds, and then disconnects. */
   async close(): Promise<void> {
     await this.#writer.close();
-    this.connection.close();
+    this[internal.connection].close();
   }
 
   async #findScheduler(name: string): Promise<api.Scheduler | null | undefined> {
     text(name, "id");
-    return (await this.connection.call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler;
+    return (await this[internal.connection].call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler;
   }
 
   #toRoot(flow: FlowJob, path: string): FlowNode {
@@ -200,3 +204,5 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     return node.children.length ? { job, children: children.map((child) => this.#toJobNode(child)) } : { job };
   }
 }
+
+defineAliases(FlowProducer.prototype, ["connection"]);

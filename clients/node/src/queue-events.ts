@@ -1,4 +1,5 @@
 import { notify } from "./common/async";
+import * as internal from "./common/internal";
 import { toBrokerName } from "./common/names";
 import type { Untyped } from "./common/payloads";
 import { anything, boolean, shape, text } from "./common/validation";
@@ -70,9 +71,14 @@ export class QueueEvents<Result = Untyped> extends QueueEventsBase<QueueEventMap
     if (options.autorun !== false) this.run().catch((error) => notify(this, "error", error));
   }
 
-  protected publish(name: string, event: Event): void {
+  protected [internal.publish](name: string, event: Event): void {
     if (!this.listenerCount(name)) return;
     const jobId = event.customId || event.jobId;
-    notify(this, name, jobId ? { jobId, name: event.name, ...this.detailsOf(name, event) } : {}, event.cursor);
+    notify(
+      this,
+      name,
+      jobId ? { jobId, name: event.name, ...this[internal.detailsOf](name, event) } : {},
+      event.cursor,
+    );
   }
 }

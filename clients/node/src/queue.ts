@@ -2,6 +2,7 @@ import { randomUUID } from "node:crypto";
 import { status } from "@grpc/grpc-js";
 import { notify } from "./common/async";
 import { AnvilError, ignoreNotFound } from "./common/errors";
+import * as internal from "./common/internal";
 import { toBrokerName } from "./common/names";
 import type { Untyped } from "./common/payloads";
 import { checkTelemetry, injectContext, type Telemetry, traceAdd } from "./common/telemetry";
@@ -90,8 +91,8 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
     checkName(name, "name", "queue.add(name, data, options)");
     if (options !== undefined && options !== null) checkJobOptions(options, "options");
     const request = this.#toRequest(name, data, options);
-    const id = await this.#traced("add", [request], () => this.addOne(request));
-    const job = this.toJob(id, "job" in request ? request.job : request);
+    const id = await this.#traced("add", [request], () => this[internal.addOne](request));
+    const job = this[internal.toJob](id, "job" in request ? request.job : request);
     notify(this, "waiting", job);
     return job;
   }
@@ -107,8 +108,10 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
       checkTemplate(job, `jobs[${index}]`);
       return this.#toRequest(job.name, job.data, job.opts);
     });
-    const ids = await this.#traced("addBulk", requests, () => this.addMany(requests));
-    return requests.map((request, index) => this.toJob(ids[index] as string, "job" in request ? request.job : request));
+    const ids = await this.#traced("addBulk", requests, () => this[internal.addMany](requests));
+    return requests.map((request, index) =>
+      this[internal.toJob](ids[index] as string, "job" in request ? request.job : request),
+    );
   }
 
   /** Lists jobs by creation time, newest first unless `asc` is set. `end` is inclusive, and -1 means the last job. */
@@ -117,18 +120,18 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
     const states = requested.flatMap(toStates).map((state) => STATES[state]);
     if (requested.length && !states.length) return [];
     const jobs = await listJobs(
-      this.connection,
+      this[internal.connection],
       { filter: { queue: this.brokerName, states }, oldestFirst: asc },
       start,
       end,
     );
-    return jobs.map((job) => this.toJob(job.jobId, job));
+    return jobs.map((job) => this[internal.toJob](job.jobId, job));
   }
 
   /** Counts the jobs in the given states, or in every state. Up to 5,000 delayed jobs count as waiting once due. */
   async getJobCounts<State extends JobType = JobState>(...types: State[]): Promise<Record<State, number>> {
     const requested = (types.length ? types : STATE_NAMES).map((type) => [type, toStates(type)[0]] as const);
-    const counts = (await this.describe({ countDueAsWaiting: true }))?.counts;
+    const counts = (await this[internal.describe]({ countDueAsWaiting: true }))?.counts;
     const count = (state: JobState) => counts?.[state === "waiting-children" ? "waitingChildren" : state] ?? 0;
     return Object.fromEntries(requested.map(([type, state]) => [type, state ? count(state) : 0])) as Record<
       State,
@@ -142,7 +145,7 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
 
   /** Returns a job's state, or "unknown" if it is not in this queue. */
   async getJobState(id: string): Promise<JobState | "unknown"> {
-    return toStateName((await this.find(id, api.JobView.BASIC))?.state) ?? "unknown";
+    return toStateName((await this[internal.find](id, api.JobView.BASIC))?.state) ?? "unknown";
   }
 
   /**
@@ -152,7 +155,7 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
    */
   async setGlobalRateLimit(max: number, duration: number, options: { strict?: boolean } = {}): Promise<void> {
     shape({ strict: boolean })(options, "options");
-    await this.limitRate(max, duration, options.strict ?? false);
+    await this[internal.limitRate](max, duration, options.strict ?? false);
   }
 
   /**
@@ -166,7 +169,7 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
   ): Promise<{ skipped: number; compensated?: string[] }> {
     const { skipCompensated = false, ...selection } = options;
     boolean(skipCompensated, "options.skipCompensated");
-    const result = await this.retryAll(selection, { skipCompensated });
+    const result = await this[internal.retryAll](selection, { skipCompensated });
     return skipCompensated ? result : { skipped: result.skipped };
   }
 
@@ -181,14 +184,14 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
   ): Promise<{ redriven: number; skipped: number; compensated?: string[] }> {
     shape({ failedIn: text, name: text, skipCompensated: boolean })(options, "options");
     const { name, skipCompensated = false } = options;
-    await this.connection.require(skipCompensated ? "compensated_retries" : "redrive");
+    await this[internal.connection].require(skipCompensated ? "compensated_retries" : "redrive");
     const failedIn = options.failedIn && toBrokerName(options.failedIn, this.opts.prefix);
     const request = { filter: { queue: this.brokerName, name }, failedIn, skipCompensated, pageToken: "" };
     const totals = { redriven: 0, skipped: 0 };
     const compensated: string[] = [];
     do {
       // Resending after a lost response could send back a job that has failed again since.
-      const page = await this.connection.callOnce("RedriveJobs", request).catch(ignoreNotFound);
+      const page = await this[internal.connection].callOnce("RedriveJobs", request).catch(ignoreNotFound);
       totals.redriven += page?.redrivenCount ?? 0;
       totals.skipped += page?.skippedCount ?? 0;
       compensated.push(...(page?.compensatedJobIds ?? []));
@@ -206,20 +209,20 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
     boolean(delayed, "delayed");
     checkDrain(options, "options");
     const { includeStarted } = options;
-    await this.drainJobs({ includeDelayed: delayed, includeStarted, removeParents: includeStarted });
+    await this[internal.drainJobs]({ includeDelayed: delayed, includeStarted, removeParents: includeStarted });
   }
 
   /** Removes up to `limit` jobs that are older than `grace` milliseconds, and returns their number. 0 means no limit. */
   async clean(grace: number, limit: number, type: JobType = "completed"): Promise<number> {
     const states = toStates(type).map((state) => STATES[state]);
-    const pages = states.length ? await this.cleanJobs(grace, limit, { states }) : [];
+    const pages = states.length ? await this[internal.cleanJobs](grace, limit, { states }) : [];
     return pages.reduce((total, page) => total + page.removedCount, 0);
   }
 
   /** Removes the queue's jobs and settings. Active jobs require `force`, and schedulers `removeSchedulers`. */
   async obliterate(options: { force?: boolean; removeSchedulers?: boolean } = {}): Promise<void> {
     checkObliterate(options, "options");
-    await this.removeEverything(options.force, options.removeSchedulers);
+    await this[internal.removeEverything](options.force, options.removeSchedulers);
   }
 
   /** Creates or replaces a scheduler. Its ID must be unique across all of the broker's queues. */
@@ -232,42 +235,42 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
     const schedule = toSchedule(repeat);
     const job = this.#toRequest(template.name ?? id, template.data, template.opts);
     if ("job" in job) throw new TypeError("template.opts.parent: a scheduled job cannot have a parent");
-    const existing = await this.findScheduler(id);
+    const existing = await this[internal.findScheduler](id);
     if (existing && existing.spec?.job?.queue !== this.brokerName) {
       const message = `scheduler '${id}' belongs to another queue or flow. Use an ID that is unique across queues`;
       throw new AnvilError({ code: status.ALREADY_EXISTS, reason: "NAME_CONFLICT", message });
     }
     const concurrencyPolicy = repeat.concurrencyPolicy && POLICIES[repeat.concurrencyPolicy];
-    const { scheduler } = await this.storeScheduler(id, { schedule, job, concurrencyPolicy });
+    const { scheduler } = await this[internal.storeScheduler](id, { schedule, job, concurrencyPolicy });
     return fromScheduler(scheduler as api.Scheduler);
   }
 
   async getJobScheduler(id: string): Promise<JobScheduler<Data> | undefined> {
-    const scheduler = await this.findScheduler(id);
+    const scheduler = await this[internal.findScheduler](id);
     return scheduler?.spec?.job?.queue === this.brokerName ? fromScheduler(scheduler) : undefined;
   }
 
   /** Lists a range of schedulers, as in `getJobs`, sorted by ID. */
   async getJobSchedulers(start = 0, end = -1, asc = true): Promise<JobScheduler<Data>[]> {
-    return (await this.schedulerList().read(start, end, asc)).map(fromScheduler);
+    return (await this[internal.schedulerList]().read(start, end, asc)).map(fromScheduler);
   }
 
   /** Runs a scheduler now without changing its schedule. Returns undefined if this queue has no such scheduler. */
   async triggerJobScheduler(id: string): Promise<Job<Data, Result, Name> | undefined> {
-    const spec = (await this.findScheduler(id))?.spec?.job;
+    const spec = (await this[internal.findScheduler](id))?.spec?.job;
     if (spec?.queue !== this.brokerName) return undefined;
-    const { jobId } = await this.connection.call("TriggerScheduler", { name: id, runKey: randomUUID() });
-    return this.toJob(jobId, spec);
+    const { jobId } = await this[internal.connection].call("TriggerScheduler", { name: id, runKey: randomUUID() });
+    return this[internal.toJob](jobId, spec);
   }
 
   /** Deletes a scheduler and keeps its jobs. Returns whether this queue had the scheduler. */
   async removeJobScheduler(id: string): Promise<boolean> {
     if (!(await this.getJobScheduler(id))) return false;
-    await this.connection.call("DeleteScheduler", { name: id, allowMissing: true });
+    await this[internal.connection].call("DeleteScheduler", { name: id, allowMissing: true });
     return true;
   }
 
-  protected toJob(brokerId: string, fields: JobFields): Job<Data, Result, Name> {
+  protected [internal.toJob](brokerId: string, fields: JobFields): Job<Data, Result, Name> {
     return new Job(this, brokerId, fields);
   }
 

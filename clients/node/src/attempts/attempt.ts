@@ -8,6 +8,7 @@ import {
   WaitingChildrenError,
   WaitingError,
 } from "../common/errors";
+import * as internal from "../common/internal";
 import type { Init } from "../common/payloads";
 import { encodePayload, truncate, type Untyped } from "../common/payloads";
 import { performance } from "../common/timers";
@@ -203,7 +204,7 @@ export class Attempt implements Sized {
   async planRetry(thrown: unknown, job: unknown): Promise<Retry> {
     const { attempt, maxAttempts, starts, headers } = this.delivery;
     if (this.holder.maxStarts && starts >= this.holder.maxStarts) return NO_RETRY;
-    if ((job as { isDiscarded?: boolean } | undefined)?.isDiscarded) return NO_RETRY;
+    if ((job as { [internal.isDiscarded]?: boolean } | undefined)?.[internal.isDiscarded]) return NO_RETRY;
     return this.planTry(thrown, job, { attempt, maxAttempts, strategy: headers[BACKOFF_HEADER] });
   }
 

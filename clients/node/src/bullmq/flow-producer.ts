@@ -1,5 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { EventEmitter } from "node:events";
+import { defineAliases } from "../common/aliases";
+import * as internal from "../common/internal";
 import type { Untyped } from "../common/payloads";
 import { countAdded, type ProducerTelemetry, type Propagate, traceAdd } from "../common/telemetry";
 import { anything, array, ignored, shape, text } from "../common/validation";
@@ -54,7 +56,9 @@ const checkNode = shape<FlowJob>(
 
 export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   /** @internal */
-  readonly connection: Connection;
+  readonly [internal.connection]: Connection;
+  /** @deprecated */
+  declare connection: Untyped;
   closing: Promise<void> | undefined;
   readonly #options: FlowProducerOptions;
   readonly #writer: FlowWriter;
@@ -65,8 +69,8 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     super();
     checkOptions(options, "options");
     this.#options = options;
-    this.connection = new Connection(readSettings(toProducerConnection(options.connection)));
-    this.#writer = new FlowWriter(this.connection);
+    this[internal.connection] = new Connection(readSettings(toProducerConnection(options.connection)));
+    this.#writer = new FlowWriter(this[internal.connection]);
   }
 
   get opts(): FlowProducerOptions {
@@ -99,18 +103,18 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   /** BullMQ's type omits the undefined that is returned if the queue has no such job. */
   async getFlow(query: FlowQuery): Promise<JobNode> {
     const queue = new QueueName(query.queueName, query.prefix ?? this.opts.prefix);
-    const tree = await readFlow(this.connection, queue.brokerName, query, (job) =>
-      Job.load(this.#owner(queue), job.jobId, job),
+    const tree = await readFlow(this[internal.connection], queue.brokerName, query, (job) =>
+      Job[internal.load](this.#owner(queue), job.jobId, job),
     );
     return tree as JobNode;
   }
 
   async waitUntilReady(): Promise<void> {
-    await this.connection.call("GetServerInfo", {});
+    await this[internal.connection].call("GetServerInfo", {});
   }
 
   close(): Promise<void> {
-    this.closing ??= this.#writer.close().then(() => this.connection.close());
+    this.closing ??= this.#writer.close().then(() => this[internal.connection].close());
     return this.closing;
   }
 
@@ -149,17 +153,19 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   }
 
   #toJobNode({ jobId, node, children }: StoredNode): JobNode {
-    const job = Job.load(this.#owner(this.#queues.get(node)), jobId, node.job);
+    const job = Job[internal.load](this.#owner(this.#queues.get(node)), jobId, node.job);
     countAdded(this.opts, [job], (error) => this.emit("error", error));
     return node.children.length ? { job, children: children.map((child) => this.#toJobNode(child)) } : { job };
   }
 
   #owner(queueName: QueueName | undefined) {
     return {
-      connection: this.connection,
-      queueName,
+      [internal.connection]: this[internal.connection],
+      [internal.queueName]: queueName,
       emit: this.emit.bind(this),
       listenerCount: this.listenerCount.bind(this),
     };
   }
 }
+
+defineAliases(FlowProducer.prototype, ["connection"]);

@@ -1,6 +1,8 @@
 import { status } from "@grpc/grpc-js";
 import { type Attempt, claimedAttempts } from "../attempts/attempt";
+import { defineAliases } from "../common/aliases";
 import { AnvilError, describeFailure, hasReason, ignoreNotFound } from "../common/errors";
+import * as internal from "../common/internal";
 import { decodeLeniently, type Untyped } from "../common/payloads";
 import { countOutcome, type Telemetry } from "../common/telemetry";
 import { sleep } from "../common/timers";
@@ -72,7 +74,7 @@ export interface JobJson {
 
 /** The queue, worker or flow producer that created a job object. */
 export interface JobQueue extends JobOwner {
-  readonly queueName?: QueueName;
+  readonly [internal.queueName]?: QueueName;
   readonly opts?: { name?: string; telemetry?: Telemetry };
   /** Takes another job for a caller that has finished one. Only workers have this. */
   getNextJob?(token: string, options: { block: boolean }): Promise<Job | undefined>;
@@ -83,9 +85,9 @@ export interface JobStore {
   getJob(id: string): Promise<Job | undefined>;
   addJobLog(id: string, line: string, keepLogs?: number): Promise<number>;
   /** @internal */
-  store(name: string, data: unknown, options: JobsOptions): Promise<Job>;
+  [internal.store](name: string, data: unknown, options: JobsOptions): Promise<Job>;
   /** @internal */
-  storeBulk(jobs: { name: string; data: unknown; opts?: JobsOptions }[]): Promise<Job[]>;
+  [internal.storeBulk](jobs: { name: string; data: unknown; opts?: JobsOptions }[]): Promise<Job[]>;
 }
 
 /** What the broker reported about a job. */
@@ -125,14 +127,22 @@ export class Job<
   repeatJobKey: string | undefined;
   /** The name of the worker that started the job most recently. */
   processedBy: string | undefined;
+  /** @deprecated */
+  declare isDiscarded: Untyped;
+  /** @deprecated */
+  declare static load: Untyped;
   readonly #queue: QueueName;
   #isDiscarded = false;
 
   /** Creates an object without storing a job. Use `queue.add` or `Job.create` to store one. */
   constructor(queue: JobQueue, name: Name, data: Data, options: JobsOptions = {}, id?: string, stored?: Stored) {
-    const { brokerId = id ?? "", fields = { name, queue: queue.queueName?.brokerName }, attempt } = stored ?? {};
+    const {
+      brokerId = id ?? "",
+      fields = { name, queue: queue[internal.queueName]?.brokerName },
+      attempt,
+    } = stored ?? {};
     super(queue, brokerId, fields, attempt);
-    const own = queue.queueName;
+    const own = queue[internal.queueName];
     this.#queue = own && own.brokerName === fields.queue ? own : QueueName.parse(fields.queue as string);
     this.queueQualifiedName = this.#queue.qualifiedName;
     const { repeatJobKey, backoff, ...others } = options;
@@ -189,14 +199,14 @@ export class Job<
     data: T,
     options: JobsOptions = {},
   ): Promise<Job<T, R, N>> {
-    return queue.store(name, data, options) as Promise<Job<T, R, N>>;
+    return queue[internal.store](name, data, options) as Promise<Job<T, R, N>>;
   }
 
   static createBulk<T = Untyped, R = Untyped, N extends string = string>(
     queue: JobStore,
     jobs: { name: N; data: T; opts?: JobsOptions }[],
   ): Promise<Job<T, R, N>[]> {
-    return queue.storeBulk(jobs) as Promise<Job<T, R, N>[]>;
+    return queue[internal.storeBulk](jobs) as Promise<Job<T, R, N>[]>;
   }
 
   static async fromId<T = Untyped, R = Untyped, N extends string = string>(
@@ -213,7 +223,7 @@ export class Job<
     id = json.id,
   ): Job<T, R, N> {
     const attempts = [...claimedAttempts.values()].filter(
-      ({ delivery }) => delivery.queue === queue.queueName?.brokerName,
+      ({ delivery }) => delivery.queue === queue[internal.queueName]?.brokerName,
     );
     const claimed = attempts.find(({ job }) => job?.id === id)?.job;
     if (claimed) return claimed;
@@ -233,7 +243,7 @@ export class Job<
   }
 
   /** @internal */
-  static load(
+  static [internal.load](
     queue: JobQueue,
     brokerId: string,
     fields: JobFields,
@@ -257,7 +267,7 @@ export class Job<
   }
 
   /** @internal */
-  get isDiscarded(): boolean {
+  get [internal.isDiscarded](): boolean {
     return this.#isDiscarded;
   }
 
@@ -267,24 +277,28 @@ export class Job<
   }
 
   async getState(): Promise<JobState | "unknown"> {
-    return toJobState(await this.read(api.JobView.BASIC));
+    return toJobState(await this[internal.read](api.JobView.BASIC));
   }
 
   /** Appends a line to the job's log, and returns the number of lines. */
   log(line: string): Promise<number> {
-    return this.reporter.log(line);
+    return this[internal.reporter].log(line);
   }
 
   /** Deletes the job's log, except for its last `keepLogs` lines. */
   async clearLogs(keepLogs = 0): Promise<void> {
     integer(0)(keepLogs, "keepLogs");
-    await Promise.all([this.connection.require("job_controls"), this.reporter.pending]);
+    await Promise.all([this[internal.connection].require("job_controls"), this[internal.reporter].pending]);
     const keepLines = Math.min(keepLogs, MAX_STORED_LINES);
-    await this.connection.call("AppendJobLogs", { jobId: this.brokerId, withoutLease: true, keepLines });
+    await this[internal.connection].call("AppendJobLogs", {
+      jobId: this[internal.brokerId],
+      withoutLease: true,
+      keepLines,
+    });
   }
 
   override async changeDelay(delay: number): Promise<void> {
-    const job = await this.read(api.JobView.BASIC);
+    const job = await this[internal.read](api.JobView.BASIC);
     if (job?.state !== STATES.delayed && !this.#isDue(job)) {
       const message = `Job ${this.id} is not in the delayed state. changeDelay`;
       throw new AnvilError({ code: status.FAILED_PRECONDITION, reason: "JOB_STATE", message });
@@ -296,7 +310,7 @@ export class Job<
     try {
       await super.promote();
     } catch (error) {
-      if (!hasReason(error, "JOB_STATE") || !this.#isDue(await this.read(api.JobView.BASIC))) throw error;
+      if (!hasReason(error, "JOB_STATE") || !this.#isDue(await this[internal.read](api.JobView.BASIC))) throw error;
       this.delay = 0;
     }
   }
@@ -316,12 +330,13 @@ export class Job<
     checkFinishedState(state, "state");
     checkRetry(options, "options");
     const { resetAttemptsMade: resetAttempts, restart } = options;
-    const isCancelled = state === "failed" && (await this.read(api.JobView.BASIC))?.state === STATES.cancelled;
+    const isCancelled =
+      state === "failed" && (await this[internal.read](api.JobView.BASIC))?.state === STATES.cancelled;
     const ifState = STATES[isCancelled ? "cancelled" : state];
     const request = { ifState, resetAttempts, restart, keepAttempts: !resetAttempts, lifo: this.opts.lifo };
     try {
-      await retryDespiteDuplicate(this.connection, this.#queue.brokerName, this.deduplicationId, () =>
-        this.requeue(request),
+      await retryDespiteDuplicate(this[internal.connection], this.#queue.brokerName, this.deduplicationId, () =>
+        this[internal.requeue](request),
       );
     } catch (error) {
       if (hasReason(error, "JOB_STATE")) error.message = `Job ${this.id} is not in the ${state} state. reprocessJob`;
@@ -332,14 +347,14 @@ export class Job<
 
   /** Completes the job. Unless `fetchNext` is false, it also takes the next one and returns its JSON and its ID. */
   async moveToCompleted(result: Result, token: string, fetchNext = true): Promise<Untyped> {
-    const claimed: Job = this.lock(token).job;
-    await this.complete(result, token);
+    const claimed: Job = this[internal.lock](token).job;
+    await this[internal.complete](result, token);
     return fetchNext ? claimed.#fetchNext(token) : undefined;
   }
 
   async moveToFailed(error: Error, token: string, fetchNext = false): Promise<Untyped> {
-    const claimed: Job = this.lock(token).job;
-    await this.fail(error, token);
+    const claimed: Job = this[internal.lock](token).job;
+    await this[internal.fail](error, token);
     return fetchNext ? claimed.#fetchNext(token) : undefined;
   }
 
@@ -356,20 +371,20 @@ export class Job<
   async getDependencies(
     options: DependenciesOpts = {},
   ): Promise<Partial<Dependencies> & Partial<Record<`next${Capitalize<DependencyType>}Cursor`, number>>> {
-    const pages = await readPages(this.connection, this.brokerId, options);
+    const pages = await readPages(this[internal.connection], this[internal.brokerId], options);
     return Object.keys(pages).length ? pages : this.#dependencies(false);
   }
 
   async getDependenciesCount(
     options: Partial<Record<DependencyType, boolean>> = {},
   ): Promise<Partial<Record<DependencyType, number>>> {
-    const all = Object.entries(await countDependencies(this.connection, this.brokerId));
+    const all = Object.entries(await countDependencies(this[internal.connection], this[internal.brokerId]));
     const selected = all.filter(([type]) => options[type as DependencyType]);
     return Object.fromEntries(selected.length ? selected : all);
   }
 
   async getIgnoredChildrenFailures(): Promise<Record<string, string>> {
-    return (await readFailures(this.connection, this.brokerId)).ignored;
+    return (await readFailures(this[internal.connection], this[internal.brokerId])).ignored;
   }
 
   getFailedChildrenValues(): Promise<Record<string, string>> {
@@ -378,8 +393,8 @@ export class Job<
 
   /** Deletes the children that have not finished, except for those that are running or have a running descendant. */
   async removeUnprocessedChildren(): Promise<void> {
-    for (const { jobId } of (await this.children(true)).filter((child) => !isFinished(child))) {
-      await this.connection.call("DeleteJob", { jobId, allowMissing: true }).catch((error) => {
+    for (const { jobId } of (await this[internal.children](true)).filter((child) => !isFinished(child))) {
+      await this[internal.connection].call("DeleteJob", { jobId, allowMissing: true }).catch((error) => {
         if (!hasReason(error, "JOB_ACTIVE")) throw error;
       });
     }
@@ -393,7 +408,7 @@ export class Job<
     return new Promise<Result>((resolve, reject) => {
       const check = async () => {
         await queueEvents.waitUntilReady();
-        const job = await checkJob(this.connection, this.brokerId).catch(ignoreNotFound);
+        const job = await checkJob(this[internal.connection], this[internal.brokerId]).catch(ignoreNotFound);
         if (job?.state === STATES.completed) resolve(decodeLeniently(job.result, job.resultContentType) as Result);
         else if (job && isFinished(job)) reject(new Error(toFailedReason(job.finishReason, describeFailure(job))));
         else if (!job)
@@ -428,30 +443,33 @@ export class Job<
   }
 
   /** @internal */
-  override recordOutcome(attempt: Attempt, state: api.JobState): void {
-    super.recordOutcome(attempt, state);
+  override [internal.recordOutcome](attempt: Attempt, state: api.JobState): void {
+    super[internal.recordOutcome](attempt, state);
     const { type, delay = 0 } = (this.opts.backoff ?? {}) as BackoffOptions;
     // The broker applies any jitter, so this is the upper limit.
     if (state === STATES.delayed && type === "fixed") this.delay = delay;
     if (state === STATES.delayed && type === "exponential") this.delay = delay * 2 ** (this.attemptsMade - 1);
     this.#limitStacktrace();
-    const meter = (this.owner as JobQueue).opts?.telemetry?.meter;
+    const meter = (this[internal.owner] as JobQueue).opts?.telemetry?.meter;
     if (meter) countOutcome(meter, this, state === STATES.waiting ? "retried" : toJobState({ state, priority: 0 }));
   }
 
-  protected override get keepsOutcomeForParent(): boolean {
+  protected override get [internal.keepsOutcomeForParent](): boolean {
     return true;
   }
 
-  protected override get keepLogLines(): number | undefined {
+  protected override get [internal.keepLogLines](): number | undefined {
     return this.opts.keepLogs ? Math.min(this.opts.keepLogs, MAX_STORED_LINES) : undefined;
   }
 
-  protected override async children(omitValues?: boolean, states?: api.JobState[]): Promise<api.ChildValue[]> {
-    return (await super.children(omitValues, states).catch(ignoreNotFound)) ?? [];
+  protected override async [internal.children](
+    omitValues?: boolean,
+    states?: api.JobState[],
+  ): Promise<api.ChildValue[]> {
+    return (await super[internal.children](omitValues, states).catch(ignoreNotFound)) ?? [];
   }
 
-  protected override childKey(child: api.ChildValue): string {
+  protected override [internal.childKey](child: api.ChildValue): string {
     return childKey(child);
   }
 
@@ -463,11 +481,11 @@ export class Job<
   }
 
   async #dependencies(omitValues = true): Promise<Dependencies> {
-    return readDependencies(this.connection, await this.children(omitValues));
+    return readDependencies(this[internal.connection], await this[internal.children](omitValues));
   }
 
   async #fetchNext(token: string): Promise<Untyped[]> {
-    const next = await (this.owner as JobQueue).getNextJob?.(token, { block: false });
+    const next = await (this[internal.owner] as JobQueue).getNextJob?.(token, { block: false });
     return next ? [next.asJSON(), next.id] : [];
   }
 
@@ -484,3 +502,6 @@ export class Job<
     this.stacktrace.splice(0, this.stacktrace.length - (this.opts.stackTraceLimit ?? Infinity));
   }
 }
+
+defineAliases(Job.prototype, ["isDiscarded"]);
+defineAliases(Job, ["load"]);

@@ -1,6 +1,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { status } from "@grpc/grpc-js";
 import { AnvilError, ignoreNotFound } from "../common/errors";
+import * as internal from "../common/internal";
 import type { Untyped } from "../common/payloads";
 import * as api from "../generated/api";
 import type { Spec } from "../producer/job-options";
@@ -54,9 +55,9 @@ export class NextRun extends Job<Untyped, Untyped, Untyped> {
     const { name, nextTickAtMs } = this.#scheduler;
     const spec = (await this.#reload())?.spec;
     if (!spec?.schedule) throw this.#error("is not in the delayed state");
-    await this.connection.call("TriggerScheduler", { name, runKey: `promoted-${nextTickAtMs}` });
+    await this[internal.connection].call("TriggerScheduler", { name, runKey: `promoted-${nextTickAtMs}` });
     const schedule = { ...spec.schedule, startAtMs: nextTickAtMs + 1 };
-    await this.connection.call("UpsertScheduler", { scheduler: { name, spec: { ...spec, schedule } } });
+    await this[internal.connection].call("UpsertScheduler", { scheduler: { name, spec: { ...spec, schedule } } });
     this.delay = 0;
   }
 
@@ -67,7 +68,7 @@ export class NextRun extends Job<Untyped, Untyped, Untyped> {
   /** Returns the scheduler if this is still its next run. */
   async #reload(): Promise<api.Scheduler | undefined> {
     const { name, nextTickAtMs } = this.#scheduler;
-    const current = (await this.connection.call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler;
+    const current = (await this[internal.connection].call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler;
     return nextTickAtMs && current?.nextTickAtMs === nextTickAtMs ? current : undefined;
   }
 

@@ -1,3 +1,4 @@
+import * as internal from "../common/internal";
 import type { Untyped } from "../common/payloads";
 import { boolean, ignored, text } from "../common/validation";
 import { type Event, EventKind, FinishReason, JobState } from "../generated/api";
@@ -92,7 +93,7 @@ export class QueueEvents<Result = Untyped> extends QueueEventsBase<EventsOf<Queu
   }
 
   override async run(): Promise<void> {
-    if (this.isRunning) throw new Error("Queue Events is already running.");
+    if (this[internal.isRunning]) throw new Error("Queue Events is already running.");
     await super.run();
   }
 
@@ -105,9 +106,9 @@ export class QueueEvents<Result = Untyped> extends QueueEventsBase<EventsOf<Queu
     return this.close();
   }
 
-  protected override namesOf(event: Event): string[] {
+  protected override [internal.namesOf](event: Event): string[] {
     const { kind, previousState, finishReason } = event;
-    const names = super.namesOf(event).filter((name) => name !== "retrying");
+    const names = super[internal.namesOf](event).filter((name) => name !== "retrying");
     if (kind === EventKind.CANCELLED) return ["failed"];
     // The broker logs no event when a delay ends.
     if (kind === EventKind.STARTED && previousState === JobState.DELAYED) return ["waiting", ...names];
@@ -115,7 +116,7 @@ export class QueueEvents<Result = Untyped> extends QueueEventsBase<EventsOf<Queu
     return kind === EventKind.FAILED && finishReason === FinishReason.STALLED ? ["stalled", ...names] : names;
   }
 
-  protected publish(name: string, event: Event): void {
+  protected [internal.publish](name: string, event: Event): void {
     const jobId = event.customId || event.jobId;
     if (!this.listenerCount(name) && !this.listenerCount(`${name}:${jobId}`)) return;
     const emit = (details: object) => {
@@ -124,18 +125,18 @@ export class QueueEvents<Result = Untyped> extends QueueEventsBase<EventsOf<Queu
       if (jobId) this.emit(`${name}:${jobId}`, args, event.cursor);
     };
     if (name !== "deduplicated") {
-      emit(this.detailsOf(name, event));
+      emit(this[internal.detailsOf](name, event));
       return;
     }
     // The event does not include the deduplication ID.
-    readJob(this.connection, event.jobId)
+    readJob(this[internal.connection], event.jobId)
       .catch(() => undefined)
       .then((job) => emit({ deduplicationId: job?.deduplicationId }));
   }
 
-  protected override detailsOf(name: string, event: Event): object {
+  protected override [internal.detailsOf](name: string, event: Event): object {
     if (name === "added") return { name: event.name === UNNAMED ? "" : event.name };
-    const details: Record<string, unknown> = { ...super.detailsOf(name, event) };
+    const details: Record<string, unknown> = { ...super[internal.detailsOf](name, event) };
     if (name === "failed") details.failedReason = toFailedReason(event.finishReason, String(details.failedReason));
     const prev = previousStateOf(name, event);
     if (prev) details.prev = prev;

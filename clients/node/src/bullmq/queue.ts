@@ -1,4 +1,6 @@
+import { defineAliases, LAYER_QUEUE_ALIASES, type LayerQueueAliases } from "../common/aliases";
 import { ignoreNotFound } from "../common/errors";
+import * as internal from "../common/internal";
 import type { Init } from "../common/payloads";
 import { decodeLeniently, type Untyped } from "../common/payloads";
 import { countAdded, jobAttributes, type ProducerTelemetry, recordCounts, traceAdd } from "../common/telemetry";
@@ -83,6 +85,7 @@ function toPosition(position: number | undefined): number | undefined {
   return toCount(position ?? undefined, -(2 ** 31));
 }
 
+// biome-ignore lint/suspicious/noUnsafeDeclarationMerging: `defineAliases` implements the interface.
 export class Queue<
   DataOrJob = Untyped,
   DefaultResult = Untyped,
@@ -94,7 +97,7 @@ export class Queue<
   readonly name: string;
   readonly qualifiedName: string;
   /** @internal */
-  readonly queueName: QueueName;
+  readonly [internal.queueName]: QueueName;
   jobsOpts: JobsOptions;
   closing: Promise<void> | undefined;
   readonly #options: QueueOptions;
@@ -106,7 +109,7 @@ export class Queue<
     super(queueName.brokerName, toProducerConnection(options.connection));
     this.name = name;
     this.qualifiedName = queueName.qualifiedName;
-    this.queueName = queueName;
+    this[internal.queueName] = queueName;
     this.jobsOpts = options.defaultJobOptions ?? {};
     this.#options = options;
   }
@@ -141,7 +144,7 @@ export class Queue<
     }
     const operation = { queue: this.name, name: "add", destination: `${this.name}.${name}` };
     const job = await traceAdd(this.opts.telemetry, operation, async (propagate, span) => {
-      const added = await this.store(name, data, propagate(options), ownOptions ?? {});
+      const added = await this[internal.store](name, data, propagate(options), ownOptions ?? {});
       span?.setAttributes(jobAttributes(added));
       return added;
     });
@@ -155,7 +158,7 @@ export class Queue<
     const attributes = { "bullmq.job.bulk.count": jobs.length };
     const operation = { queue: this.name, name: "addBulk", destination: this.name, attributes };
     const added = await traceAdd(this.opts.telemetry, operation, (propagate) =>
-      this.storeBulk(
+      this[internal.storeBulk](
         jobs.map((job) => ({ ...job, own: job?.opts ?? {}, opts: propagate(this.#withDefaults(job?.opts)) })),
       ),
     );
@@ -164,22 +167,29 @@ export class Queue<
   }
 
   /** @internal Adds a job without the default options. */
-  async store(name: Name, data: Data, options: JobsOptions, own = options): Promise<Job<Data, Result, Name>> {
-    const request = toRequest(this.queueName, name, data, options, own);
-    const brokerId = await this.addOne(request);
+  async [internal.store](
+    name: Name,
+    data: Data,
+    options: JobsOptions,
+    own = options,
+  ): Promise<Job<Data, Result, Name>> {
+    const request = toRequest(this[internal.queueName], name, data, options, own);
+    const brokerId = await this[internal.addOne](request);
     const fields = "job" in request ? request.job : request;
     return new Job(this, readName(fields) as Name, data, readOptions(fields), undefined, { brokerId, fields });
   }
 
   /** @internal */
-  async storeBulk(
+  async [internal.storeBulk](
     jobs: { name: Name; data: Data; opts?: JobsOptions; own?: JobsOptions }[],
   ): Promise<Job<Data, Result, Name>[]> {
     const requests = jobs.map(({ name, data, opts = {}, own = opts }, index) =>
-      toRequest(this.queueName, name, data, opts ?? {}, own, `jobs[${index}].opts`),
+      toRequest(this[internal.queueName], name, data, opts ?? {}, own, `jobs[${index}].opts`),
     );
-    const ids = await this.addMany(requests);
-    return requests.map((request, index) => this.toJob(ids[index] as string, "job" in request ? request.job : request));
+    const ids = await this[internal.addMany](requests);
+    return requests.map((request, index) =>
+      this[internal.toJob](ids[index] as string, "job" in request ? request.job : request),
+    );
   }
 
   override async getJob(id: string): Promise<Job<Data, Result, Name> | undefined> {
@@ -193,7 +203,7 @@ export class Queue<
 
   async getJobState(id: string): Promise<JobState | "unknown"> {
     if (NEXT_RUN_ID.test(id)) return (await (await this.getJob(id))?.getState()) ?? "unknown";
-    return toJobState(await this.find(id, api.JobView.BASIC));
+    return toJobState(await this[internal.find](id, api.JobView.BASIC));
   }
 
   /** Returns the same range of each type's jobs. Ascending order is the order in which they run or finished. */
@@ -209,7 +219,7 @@ export class Queue<
     const types = toTypes(requested);
     const countPrioritized = types.map(toFilter).some((filter) => filter?.prioritized !== undefined);
     const [queue, nextRuns] = await Promise.all([
-      this.describe({ countDueAsWaiting: true, countPrioritized }),
+      this[internal.describe]({ countDueAsWaiting: true, countPrioritized }),
       types.includes("delayed") ? this.#nextRuns().count() : 0,
     ]);
     const { waiting = 0, cancelled = 0, failed = 0, waitingChildren = 0, ...others } = queue?.counts ?? {};
@@ -245,7 +255,7 @@ export class Queue<
     const filter = { queue: this.brokerName, states: [STATES.delayed], dueBeforeAtMs };
     const isDue = ({ dueAtMs }: { dueAtMs: number }) => dueAtMs <= timestamp;
     const [jobs, nextRuns] = await Promise.all([
-      countJobs(this.connection, filter, isDue),
+      countJobs(this[internal.connection], filter, isDue),
       this.#nextRuns(dueBeforeAtMs).count(),
     ]);
     return jobs + nextRuns;
@@ -258,7 +268,7 @@ export class Queue<
     for (const priority of new Set(priorities)) {
       const filter = { queue: this.brokerName, states: [STATES.waiting], priority };
       if (!priority || !prioritized) counts[priority] = priority ? 0 : waiting;
-      else counts[priority] = await countJobs(this.connection, filter, (job) => job.priority === priority);
+      else counts[priority] = await countJobs(this[internal.connection], filter, (job) => job.priority === priority);
     }
     return counts;
   }
@@ -279,9 +289,9 @@ export class Queue<
     start: number,
     end: number,
   ): Promise<{ items: { id: string; v?: Untyped }[]; jobs: JobJson[]; total: number }> {
-    const jobId = (await this.find(parentId, api.JobView.BASIC))?.jobId;
+    const jobId = (await this[internal.find](parentId, api.JobView.BASIC))?.jobId;
     const children = new ChildList(
-      this.connection,
+      this[internal.connection],
       jobId ?? "",
       type === "processed" ? COMPLETED : [...UNFINISHED, ...FAILED],
     );
@@ -289,9 +299,9 @@ export class Queue<
     const result = { items: [] as { id: string; v?: Untyped }[], jobs: [] as JobJson[], total };
     const [first, last] = resolveRange(start, end, total);
     for (const child of total ? await children.read(first, last - first + 1) : []) {
-      const { job } = await this.connection.call("GetJob", { jobId: child.jobId });
+      const { job } = await this[internal.connection].call("GetJob", { jobId: child.jobId });
       result.items.push({ id: childKey(child), ...(type === "processed" && { v: decodeLeniently(job?.result) }) });
-      if (job) result.jobs.push(this.toJob(job.jobId, job).asJSON());
+      if (job) result.jobs.push(this[internal.toJob](job.jobId, job).asJSON());
     }
     return result;
   }
@@ -303,7 +313,7 @@ export class Queue<
   }
 
   async getMeta(): Promise<QueueMeta> {
-    const { maxActive, rateLimit, paused = false } = (await this.describe())?.config ?? {};
+    const { maxActive, rateLimit, paused = false } = (await this[internal.describe]())?.config ?? {};
     return {
       ...(maxActive && { concurrency: maxActive }),
       ...(rateLimit?.max && { max: rateLimit.max, duration: rateLimit.windowMs }),
@@ -325,18 +335,18 @@ export class Queue<
   }
 
   async exportPrometheusMetrics(labels: Record<string, string> = {}): Promise<string> {
-    const [counts, queue] = await Promise.all([this.getJobCounts(), this.describe()]);
+    const [counts, queue] = await Promise.all([this.getJobCounts(), this[internal.describe]()]);
     return toPrometheusText(this.name, labels, counts, queue?.totals ?? { completed: 0, failed: 0 });
   }
 
   /** Allows at most `max` job starts in any period of `duration` milliseconds, across all workers. */
   setGlobalRateLimit(max: number, duration: number): Promise<void> {
-    return this.limitRate(max, duration, true);
+    return this[internal.limitRate](max, duration, true);
   }
 
   async retryJobs(options: RetryJobsOptions = {}): Promise<void> {
     const timestamp = options.timestamp ?? Date.now();
-    if (!(await this.retryAll(options, { keepAttempts: true, cancelled: true })).skipped) return;
+    if (!(await this[internal.retryAll](options, { keepAttempts: true, cancelled: true })).skipped) return;
     // The broker skips the jobs whose deduplication IDs are in use, but `retry` does not.
     const state = options.state ?? "failed";
     for (const job of await this.getJobs(state)) {
@@ -353,18 +363,18 @@ export class Queue<
   /** Removes the waiting jobs, and optionally the delayed ones, along with parents that have no other children left. */
   async drain(delayed = false): Promise<void> {
     boolean(delayed, "delayed");
-    await this.drainJobs({ includeDelayed: delayed, includeStarted: true, removeParents: true });
+    await this[internal.drainJobs]({ includeDelayed: delayed, includeStarted: true, removeParents: true });
   }
 
   /** Removes up to `limit` jobs that are older than `grace` milliseconds, and returns their IDs. 0 means no limit. */
   async clean(grace: number, limit: number, type: Exclude<JobType, "repeat"> = "completed"): Promise<string[]> {
     // BullMQ does not remove the active jobs that a worker holds.
     const filter = type === "active" ? undefined : toFilter(type);
-    await this.connection.require("job_controls", "priority_filters");
+    await this[internal.connection].require("job_controls", "priority_filters");
     if (filter) await this.#checkChildRemoval(filter);
     const selection = { ...filter, includeIds: true, removeParents: true, keepForParent: true };
     const [olderThanMs = grace, count = limit] = [toCount(grace, 0, Date.now()), toCount(limit ?? 0, -1)];
-    const pages = filter ? await this.cleanJobs(olderThanMs, count, selection) : [];
+    const pages = filter ? await this[internal.cleanJobs](olderThanMs, count, selection) : [];
     const ids = pages.flatMap(({ removedIds }) => removedIds);
     this.emit("cleaned", ids, type === "waiting" ? "wait" : type);
     return ids;
@@ -374,7 +384,7 @@ export class Queue<
   async obliterate(options: { force?: boolean; count?: number } = {}): Promise<void> {
     checkObliterate(options, "options");
     await this.#checkChildRemoval({ states: [STATES.completed] });
-    await this.removeEverything(options.force, true);
+    await this[internal.removeEverything](options.force, true);
   }
 
   /** Has no effect, because the broker has no such key. */
@@ -411,12 +421,14 @@ export class Queue<
 
   /** Lists a range of schedulers by the time of their next run. */
   async getJobSchedulers(start = 0, end = -1, asc = false): Promise<schedulers.JobSchedulerJson<Data>[]> {
-    return (await this.schedulerList({ byNextTick: true }).read(start, end, asc)).map(schedulers.fromScheduler);
+    return (await this[internal.schedulerList]({ byNextTick: true }).read(start, end, asc)).map(
+      schedulers.fromScheduler,
+    );
   }
 
   async removeJobScheduler(id: string): Promise<boolean> {
     const name = (await this.#findOwnScheduler(id))?.name;
-    if (name) await this.connection.call("DeleteScheduler", { name, allowMissing: true });
+    if (name) await this[internal.connection].call("DeleteScheduler", { name, allowMissing: true });
     return name !== undefined;
   }
 
@@ -443,11 +455,11 @@ export class Queue<
     return this.close();
   }
 
-  protected toJob(brokerId: string, fields: JobFields): Job<Data, Result, Name> {
-    return Job.load(this, brokerId, fields);
+  protected [internal.toJob](brokerId: string, fields: JobFields): Job<Data, Result, Name> {
+    return Job[internal.load](this, brokerId, fields);
   }
 
-  protected override get keepsOutcomesForParents(): boolean {
+  protected override get [internal.keepsOutcomesForParents](): boolean {
     return true;
   }
 
@@ -460,26 +472,29 @@ export class Queue<
   ): Promise<Job<Data, Result, Name>> {
     // The schedule decides when each job runs, and each one has its own ID.
     const { jobId, delay, timestamp, deduplication, debounce, parent, ...options } = template;
-    const job = toSpec(this.queueName, jobName, data, options, { repeat, repeatJobKey: id });
-    const name = schedulers.toSchedulerName(this.queueName, id);
-    const existing = await this.findScheduler(name);
+    const job = toSpec(this[internal.queueName], jobName, data, options, { repeat, repeatJobKey: id });
+    const name = schedulers.toSchedulerName(this[internal.queueName], id);
+    const existing = await this[internal.findScheduler](name);
     const { schedule, runsNow } = schedulers.toUpdatedSchedule(repeat, existing);
     const concurrencyPolicy = POLICIES[repeat.concurrencyPolicy ?? "coalesce"];
-    const { scheduler } = await this.storeScheduler(name, { schedule, job, concurrencyPolicy });
-    const wasRemoved = existing && (await removeOutdatedRun(this.connection, existing, job));
+    const { scheduler } = await this[internal.storeScheduler](name, { schedule, job, concurrencyPolicy });
+    const wasRemoved = existing && (await removeOutdatedRun(this[internal.connection], existing, job));
     if (!runsNow && !(wasRemoved && schedulers.hasSameTiming(repeat, existing))) {
       return new NextRun(this, scheduler as api.Scheduler);
     }
     // Replicas that start together use the same key, and so add only one run.
     const runKey = runsNow ? `first-after-${existing?.updatedAtMs ?? 0}` : `instead-of-${existing?.lastJobId}`;
-    return this.toJob((await this.connection.call("TriggerScheduler", { name, runKey })).jobId, job);
+    return this[internal.toJob](
+      (await this[internal.connection].call("TriggerScheduler", { name, runKey })).jobId,
+      job,
+    );
   }
 
   /** An older broker would let parents run without their children, so it may remove only jobs that have no parent. */
   async #checkChildRemoval(filter: Init<api.JobFilter>): Promise<void> {
-    if (await this.connection.supports("child_removal")) return;
+    if (await this[internal.connection].supports("child_removal")) return;
     const isChild = ({ parentIds }: api.Job) => parentIds.length > 0;
-    const children = await countJobs(this.connection, { ...filter, queue: this.brokerName }, isChild);
+    const children = await countJobs(this[internal.connection], { ...filter, queue: this.brokerName }, isChild);
     if (children) throw missingFeature("child_removal");
   }
 
@@ -491,13 +506,13 @@ export class Queue<
   /** Schedulers that other clients created are listed under their names in the broker, so that name is tried too. */
   async #findOwnScheduler(id: string): Promise<api.Scheduler | undefined> {
     text(id, "id");
-    const own = await this.findScheduler(schedulers.toSchedulerName(this.queueName, id));
-    const scheduler = own ?? (escapeName(id) === id ? await this.findScheduler(id) : undefined);
+    const own = await this[internal.findScheduler](schedulers.toSchedulerName(this[internal.queueName], id));
+    const scheduler = own ?? (escapeName(id) === id ? await this[internal.findScheduler](id) : undefined);
     return scheduler?.spec?.job?.queue === this.brokerName ? scheduler : undefined;
   }
 
   #nextRuns(upcomingBeforeAtMs = LATEST_TIME_MS): SchedulerList {
-    return this.schedulerList({ upcomingBeforeAtMs });
+    return this[internal.schedulerList]({ upcomingBeforeAtMs });
   }
 
   async #list(
@@ -510,12 +525,18 @@ export class Queue<
     const read = async (type: JobType) => {
       const nextRuns = type === "delayed" ? this.#nextRuns() : undefined;
       const count = () => this.getJobCountByTypes(type);
-      const list = { connection: this.connection, queue: this.brokerName, type, view, nextRuns, count };
+      const list = { connection: this[internal.connection], queue: this.brokerName, type, view, nextRuns, count };
       return readRange(list, toPosition(start) ?? 0, toPosition(end) ?? -1, asc);
     };
     const jobs = (await Promise.all(toTypes(types).map(read)))
       .flat()
-      .map((job) => ("jobId" in job ? this.toJob(job.jobId, job) : new NextRun(this, job.scheduler)));
+      .map((job) => ("jobId" in job ? this[internal.toJob](job.jobId, job) : new NextRun(this, job.scheduler)));
     return [...new Map(jobs.map((job) => [job.id, job])).values()];
   }
 }
+
+// biome-ignore-start lint/correctness/noUnusedVariables: Merged declarations must have the same parameters.
+export interface Queue<DataOrJob, DefaultResult, DefaultName extends string, Data, Result, Name extends string>
+  extends LayerQueueAliases {}
+// biome-ignore-end lint/correctness/noUnusedVariables: See above.
+defineAliases(Queue.prototype, LAYER_QUEUE_ALIASES);

@@ -1,5 +1,7 @@
 import type { Attempt } from "../attempts/attempt";
+import { defineAliases } from "../common/aliases";
 import type { AnvilError } from "../common/errors";
+import * as internal from "../common/internal";
 import type { Untyped } from "../common/payloads";
 import { boolean, check, duration, ignored } from "../common/validation";
 import type { JobFields, JobProgress } from "../jobs/base";
@@ -157,7 +159,9 @@ export class Worker<
   readonly name: string;
   readonly qualifiedName: string;
   /** @internal */
-  readonly queueName: QueueName;
+  readonly [internal.queueName]: QueueName;
+  /** @deprecated */
+  declare queueName: Untyped;
   closing: Promise<void> | undefined;
   readonly #options: WorkerOptions;
   readonly #sandbox: Sandbox | undefined;
@@ -187,13 +191,13 @@ export class Worker<
     super(queueName.brokerName, limited, toClientOptions(options), idSuffix);
     this.name = name;
     this.qualifiedName = queueName.qualifiedName;
-    this.queueName = queueName;
+    this[internal.queueName] = queueName;
     this.#options = { ...DEFAULTS, ...options };
     this.#sandbox = sandbox;
     this.#hasProcessor = run !== undefined;
     (this as NodeJS.EventEmitter).on("disconnected", (error) => this.emit("error", error));
     if (run && options.autorun !== false) this.run().catch((error) => this.emit("error", error));
-    else this.connect().catch((error) => this.emit("error", error));
+    else this[internal.connect]().catch((error) => this.emit("error", error));
   }
 
   get opts(): WorkerOptions {
@@ -217,14 +221,14 @@ export class Worker<
   /** Starts the worker, and resolves when it has closed. */
   async run(): Promise<void> {
     if (this.isRunning()) throw new Error("Worker is already running.");
-    await this.start();
+    await this[internal.start]();
   }
 
   /** Takes one job, which the caller then finishes with one of its `moveTo` methods before the lease expires. */
   getNextJob(token: string, { block = true } = {}): Promise<Job<Data, Result, Name, Progress>> {
     const waitMs = Math.ceil(Math.min((this.opts.drainDelay ?? DEFAULTS.drainDelay) * 1000, MAX_CLAIM_WAIT_MS));
     // BullMQ's type omits the undefined that is returned when there is no job.
-    return this.claim(token, block, waitMs) as Promise<Job<Data, Result, Name, Progress>>;
+    return this[internal.claim](token, block, waitMs) as Promise<Job<Data, Result, Name, Progress>>;
   }
 
   /** Also starts a worker that is not running. */
@@ -248,30 +252,36 @@ export class Worker<
     return this.close(true);
   }
 
-  protected override get abandonsJobs(): boolean {
+  protected override get [internal.abandonsJobs](): boolean {
     return true;
   }
 
-  protected override get retriesUnserializable(): boolean {
+  protected override get [internal.retriesUnserializable](): boolean {
     return true;
   }
 
-  protected override get readsSchedulers(): boolean {
+  protected override get [internal.readsSchedulers](): boolean {
     return true;
   }
 
-  protected override onInterrupted(job: Job<Data, Result, Name, Progress>, error: AnvilError): void {
-    super.onInterrupted(job, error);
+  protected override [internal.onInterrupted](job: Job<Data, Result, Name, Progress>, error: AnvilError): void {
+    super[internal.onInterrupted](job, error);
     if (error.reason !== "LEASE_LOST" && error.reason !== "REMOVED") return;
     this.emit("lockRenewalFailed", [job.id]);
     this.emit("error", new Error(`could not renew lock for job ${job.id}`, { cause: error }));
   }
 
-  protected toJob(brokerId: string, fields: JobFields, attempt?: Attempt): Job<Data, Result, Name, Progress> {
-    const job = Job.load(this as Untyped, brokerId, fields, attempt);
+  protected [internal.toJob](
+    brokerId: string,
+    fields: JobFields,
+    attempt?: Attempt,
+  ): Job<Data, Result, Name, Progress> {
+    const job = Job[internal.load](this as Untyped, brokerId, fields, attempt);
     // The broker does not number the runs, so only the number of the latest one is known.
     if (job.opts.repeat && attempt?.scheduler?.lastJobId === brokerId)
       job.opts.repeat.count = countRuns(attempt.scheduler);
     return job;
   }
 }
+
+defineAliases(Worker.prototype, ["queueName"]);

@@ -1,6 +1,7 @@
 import { createHash } from "node:crypto";
 import { escapeName } from "../bullmq/client";
 import { hasReason, ignoreNotFound } from "../common/errors";
+import * as internal from "../common/internal";
 import { toBrokerName } from "../common/names";
 import type { Untyped } from "../common/payloads";
 import { sleep } from "../common/timers";
@@ -181,7 +182,8 @@ export class Queue<T = Untyped> {
 
   /** Returns the IDs of the groups that have waiting or delayed jobs. */
   async getUniqueGroups(): Promise<string[]> {
-    const { connection, brokerName: queue } = this.#client;
+    const connection = this.#client[internal.connection];
+    const queue = this.#client.brokerName;
     const groups = await connection
       .collect("ListGroups", { queue, pageSize: 1000 }, (page) => page.groups)
       .catch(ignoreNotFound);
@@ -189,7 +191,8 @@ export class Queue<T = Untyped> {
   }
 
   async getUniqueGroupsCount(): Promise<number> {
-    const { connection, brokerName: queue } = this.#client;
+    const connection = this.#client[internal.connection];
+    const queue = this.#client.brokerName;
     const request = { queue, pageSize: 1000, countOnly: true };
     const count = (page: api.ListGroupsResponse) =>
       page.pendingCount + page.groups.filter(({ pending }) => pending).length;
@@ -198,7 +201,8 @@ export class Queue<T = Untyped> {
 
   /** Returns the number of a group's waiting and delayed jobs. */
   async getGroupJobCount(groupId: string): Promise<number> {
-    const { connection, brokerName: queue } = this.#client;
+    const connection = this.#client[internal.connection];
+    const queue = this.#client.brokerName;
     return (await connection.call("GetGroup", { queue, groupId }).catch(ignoreNotFound))?.group?.pending ?? 0;
   }
 
@@ -248,7 +252,8 @@ export class Queue<T = Untyped> {
 
   /** Deletes a job in any state, and returns whether it existed. */
   async remove(id: string): Promise<boolean> {
-    const { connection, brokerName } = this.#client;
+    const connection = this.#client[internal.connection];
+    const brokerName = this.#client.brokerName;
     const job = await findJob(connection, brokerName, id, api.JobView.BASIC);
     if (job) await connection.call("DeleteJob", { jobId: job.jobId, force: true, allowMissing: true });
     return job !== undefined;
@@ -375,7 +380,7 @@ export class Queue<T = Untyped> {
   }
 
   async #read(id: string): Promise<Job<T> | undefined> {
-    const stored = await findJob(this.#client.connection, this.#client.brokerName, id);
+    const stored = await findJob(this.#client[internal.connection], this.#client.brokerName, id);
     return stored && this.#toJob(stored);
   }
 
@@ -386,7 +391,8 @@ export class Queue<T = Untyped> {
 
   async #list(state: JobState, limit: number, skip = 0): Promise<Job<T>[]> {
     const byFinishTime = state === "completed" || state === "failed";
-    const { connection, brokerName: queue } = this.#client;
+    const connection = this.#client[internal.connection];
+    const queue = this.#client.brokerName;
     const filter = { queue, states: [STATES[state]] };
     const request = { filter, view: api.JobView.FULL, byFinishTime, oldestFirst: !byFinishTime };
     return (
@@ -396,7 +402,7 @@ export class Queue<T = Untyped> {
 
   #ids(...states: api.JobState[]): Promise<string[]> {
     const request = { filter: { queue: this.#client.brokerName, states }, oldestFirst: true, pageSize: 1000 };
-    return this.#client.connection.collect("ListJobs", request, ({ jobs }) =>
+    return this.#client[internal.connection].collect("ListJobs", request, ({ jobs }) =>
       jobs.map((job) => job.customId || job.jobId),
     );
   }

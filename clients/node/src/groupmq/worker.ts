@@ -1,4 +1,5 @@
 import { EventEmitter } from "node:events";
+import * as internal from "../common/internal";
 import { encodePayload, type Untyped } from "../common/payloads";
 import { duration } from "../common/validation";
 import type { Job as ClientJob } from "../jobs/job";
@@ -163,7 +164,7 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
     try {
       const result = await this.#options.handler(reserved);
       this.#results.set(job, result);
-      return result !== undefined && (await isStorable(this.#client.connection, result)) ? result : undefined;
+      return result !== undefined && (await isStorable(this.#client[internal.connection], result)) ? result : undefined;
     } catch (error) {
       this.#onError(error, reserved);
       throw error;

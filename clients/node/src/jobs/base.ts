@@ -1,8 +1,10 @@
 import { randomUUID } from "node:crypto";
 import { status } from "@grpc/grpc-js";
 import { type Attempt, claimedAttempts } from "../attempts/attempt";
+import { defineAliases, JOB_ALIASES, type JobAliases } from "../common/aliases";
 import { type Emitter, notify } from "../common/async";
 import { AnvilError, describeFailure, describeReason, ignoreNotFound } from "../common/errors";
+import * as internal from "../common/internal";
 import type { Init } from "../common/payloads";
 import { decodeLeniently, decodePayload, encodePayload, type Saved, toJson, type Untyped } from "../common/payloads";
 import { boolean, check, delayMs, oneOf, shape } from "../common/validation";
@@ -34,7 +36,7 @@ export interface RetryOptions {
 
 /** The queue, worker or flow producer that created a job object. */
 export interface JobOwner extends Emitter {
-  readonly connection: Connection;
+  readonly [internal.connection]: Connection;
 }
 
 export const checkFinishedState = oneOf("completed", "failed");
@@ -44,6 +46,7 @@ const checkRemoval = shape({
 });
 
 /** The fields and methods that the client's `Job` shares with the one in the BullMQ layer. */
+// biome-ignore lint/suspicious/noUnsafeDeclarationMerging: `defineAliases` implements the interface.
 export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends string = string, Progress = JobProgress> {
   /** The `jobId` option if it was set, and otherwise the ID that the broker assigned. */
   id: string;
@@ -153,7 +156,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
 
   /** Resolves once the broker has stored the value. Calls that are not awaited are merged, keeping the latest. */
   async updateProgress(progress: Progress): Promise<void> {
-    const stored = this.reporter.progress(toJson(progress, "progress"));
+    const stored = this[internal.reporter].progress(toJson(progress, "progress"));
     this.progress = progress;
     await stored;
     notify(this.#owner, "progress", this, progress);
@@ -161,11 +164,14 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
 
   /** Returns the results of the completed children, indexed by each child's key. */
   async getChildrenValues<Value = Untyped>(): Promise<Record<string, Value>> {
-    const children = (await this.children(false, [api.JobState.COMPLETED])).filter(
+    const children = (await this[internal.children](false, [api.JobState.COMPLETED])).filter(
       ({ state }) => state === api.JobState.COMPLETED,
     );
     return Object.fromEntries(
-      children.map((child) => [this.childKey(child), decodePayload(child.value, child.valueContentType) as Value]),
+      children.map((child) => [
+        this[internal.childKey](child),
+        decodePayload(child.value, child.valueContentType) as Value,
+      ]),
     );
   }
 
@@ -285,9 +291,9 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   /** Stores a signal for `waitForSignal`. `late` is true if the job had already stopped waiting because of a timeout. */
   async sendSignal(name: string, value: unknown = true): Promise<{ late: boolean }> {
     checkCheckpointName(name, "name");
-    const request = { jobId: this.brokerId, name, value: encodePayload(value, "value") };
-    await this.connection.require("durable_handlers");
-    return { late: (await this.connection.call("SignalJob", request)).late };
+    const request = { jobId: this[internal.brokerId], name, value: encodePayload(value, "value") };
+    await this[internal.connection].require("durable_handlers");
+    return { late: (await this[internal.connection].call("SignalJob", request)).late };
   }
 
   /** Stores a message for `receive`. Sending the same `messageId` again has no effect. */
@@ -298,49 +304,53 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   ): Promise<void> {
     checkCheckpointName(name, "name");
     checkCheckpointName(messageId, "messageId");
-    const request = { jobId: this.brokerId, name, value: encodePayload(value, "value"), messageId };
-    await this.connection.require("durable_outcomes");
-    await this.connection.call("SignalJob", request);
+    const request = { jobId: this[internal.brokerId], name, value: encodePayload(value, "value"), messageId };
+    await this[internal.connection].require("durable_outcomes");
+    await this[internal.connection].call("SignalJob", request);
   }
 
   async updateData(data: Data): Promise<void> {
     const payload = { data: encodePayload(data, "data"), contentType: "application/json" };
     const leaseToken = this.#heldAttempt()?.leaseToken ?? (this.#attempt?.interruption && this.#attempt.leaseToken);
-    await this.connection.call("UpdateJob", { jobId: this.brokerId, leaseToken, ...payload });
+    await this[internal.connection].call("UpdateJob", { jobId: this[internal.brokerId], leaseToken, ...payload });
     this.data = data;
   }
 
   /** Makes the job due `delay` milliseconds from now. */
   async changeDelay(delay: number): Promise<void> {
     delayMs(delay, "delay");
-    await this.connection.call("UpdateJob", { jobId: this.brokerId, delayMs: toDelay(delay) });
+    await this[internal.connection].call("UpdateJob", { jobId: this[internal.brokerId], delayMs: toDelay(delay) });
     this.delay = toDelay(delay);
   }
 
   async changePriority(options: Pick<JobsOptions, "priority" | "lifo">): Promise<void> {
     checkPriority(options, "options");
     const priority = options.priority ?? 0;
-    await this.connection.call("UpdateJob", { jobId: this.brokerId, priority, lifo: options.lifo });
+    await this[internal.connection].call("UpdateJob", { jobId: this[internal.brokerId], priority, lifo: options.lifo });
     this.priority = priority;
   }
 
   /** Ends the job's delay. */
   async promote(): Promise<void> {
-    await this.connection.callOnce("PromoteJob", { jobId: this.brokerId });
+    await this[internal.connection].callOnce("PromoteJob", { jobId: this[internal.brokerId] });
     this.delay = 0;
   }
 
   /** Cancels the job. If it is running in any worker, its `signal` aborts. `force` skips its compensation. */
   async cancel(reason = "", { force = false }: { force?: boolean } = {}): Promise<void> {
-    await this.connection.call("CancelJob", { jobId: this.brokerId, reason: reason.toWellFormed(), force });
+    await this[internal.connection].call("CancelJob", {
+      jobId: this[internal.brokerId],
+      reason: reason.toWellFormed(),
+      force,
+    });
   }
 
   /** Deletes the job and its descendants. Fails if any of them is running. */
   async remove(options: { removeChildren?: boolean } = {}): Promise<void> {
-    if (options?.removeChildren !== false || (await this.read(api.JobView.BASIC))?.childCount) {
+    if (options?.removeChildren !== false || (await this[internal.read](api.JobView.BASIC))?.childCount) {
       checkRemoval(options, "options");
     }
-    await removeJob(this.connection, this.brokerId, this.keepsOutcomeForParent);
+    await removeJob(this[internal.connection], this[internal.brokerId], this[internal.keepsOutcomeForParent]);
     notify(this.#owner, "removed", this);
   }
 
@@ -348,16 +358,19 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   async removeDeduplicationKey(): Promise<boolean> {
     // A delivery does not include the ID.
     const deduplicationId =
-      this.deduplicationId ?? (this.#attempt && (await this.read(api.JobView.BASIC))?.deduplicationId);
+      this.deduplicationId ?? (this.#attempt && (await this[internal.read](api.JobView.BASIC))?.deduplicationId);
     if (!deduplicationId) return false;
-    const request = { queue: this.#queue, deduplicationId, expectedJobId: this.brokerId };
-    return (await this.connection.callOnce("ReleaseDeduplication", request).catch(ignoreNotFound))?.released ?? false;
+    const request = { queue: this.#queue, deduplicationId, expectedJobId: this[internal.brokerId] };
+    return (
+      (await this[internal.connection].callOnce("ReleaseDeduplication", request).catch(ignoreNotFound))?.released ??
+      false
+    );
   }
 
   /** Ends the attempt without using it, and runs the job again at `timestamp`. A processor then throws `DelayedError`. */
   async moveToDelayed(timestamp: number, token?: string): Promise<void> {
     delayMs(timestamp, "timestamp");
-    const attempt = this.lock(token);
+    const attempt = this[internal.lock](token);
     const delay = toDelay(timestamp - Date.now());
     await attempt.settleNow(() => attempt.postpone(delay));
     this.delay = delay;
@@ -365,7 +378,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
 
   /** Ends the attempt without using it, and returns the job to the queue. A processor then throws `WaitingError`. */
   async moveToWait(token?: string): Promise<number> {
-    const attempt = this.lock(token);
+    const attempt = this[internal.lock](token);
     await attempt.settleNow(() => attempt.postpone(0));
     return 0;
   }
@@ -376,25 +389,25 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
    * @returns False if no child is pending, in which case the attempt continues.
    */
   async moveToWaitingChildren(token?: string): Promise<boolean> {
-    const attempt = this.lock(token);
-    if ((await this.children(true)).every(isFinished) && !(await this.#isBlocked())) return false;
+    const attempt = this[internal.lock](token);
+    if ((await this[internal.children](true)).every(isFinished) && !(await this.#isBlocked())) return false;
     await attempt.settleNow(() => attempt.awaitChildren());
     return true;
   }
 
   /** Completes a job that came from `worker.getNextJob`. */
-  protected async complete(result: Result, token: string | undefined): Promise<void> {
-    const attempt = this.lock(token);
+  protected async [internal.complete](result: Result, token: string | undefined): Promise<void> {
+    const attempt = this[internal.lock](token);
     const state = await attempt.settleNow(() => attempt.succeed(result));
     this.returnvalue = result;
-    this.recordOutcome(attempt, state);
+    this[internal.recordOutcome](attempt, state);
   }
 
   /** Fails the current attempt of a job that came from `worker.getNextJob`. The job is retried if it has attempts left. */
-  protected async fail(error: Error, token: string | undefined): Promise<void> {
-    const attempt = this.lock(token);
+  protected async [internal.fail](error: Error, token: string | undefined): Promise<void> {
+    const attempt = this[internal.lock](token);
     const retry = await attempt.planRetry(error, this);
-    this.recordOutcome(attempt, await attempt.settleNow(() => attempt.fail(error, retry)));
+    this[internal.recordOutcome](attempt, await attempt.settleNow(() => attempt.fail(error, retry)));
   }
 
   /** Renews the lease of a job that came from `worker.getNextJob`, for the worker's `lockDuration`. Returns 1 or 0. */
@@ -404,7 +417,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   }
 
   /** @internal Updates the fields after the broker has stored an attempt's result or error. */
-  recordOutcome({ error, settlement }: Attempt, state: api.JobState): void {
+  [internal.recordOutcome]({ error, settlement }: Attempt, state: api.JobState): void {
     this.attemptsMade++;
     if (isFinished({ state })) this.finishedOn = Date.now();
     if (!error) return;
@@ -413,60 +426,71 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     if (settlement?.retryAfterMs) this.delay = settlement.retryAfterMs;
   }
 
-  protected get connection(): Connection {
-    return this.#owner.connection;
+  protected get [internal.connection](): Connection {
+    return this.#owner[internal.connection];
   }
 
-  protected get owner(): JobOwner {
+  protected get [internal.owner](): JobOwner {
     return this.#owner;
   }
 
   /** The ID that the broker assigned, which differs from `id` if the job has a custom ID. */
-  protected get brokerId(): string {
+  protected get [internal.brokerId](): string {
     return this.#brokerId;
   }
 
-  protected get attempt(): Attempt | undefined {
+  protected get [internal.attempt](): Attempt | undefined {
     return this.#attempt;
   }
 
-  protected get keepsOutcomeForParent(): boolean {
+  protected get [internal.keepsOutcomeForParent](): boolean {
     return false;
   }
 
-  protected get keepLogLines(): number | undefined {
+  protected get [internal.keepLogLines](): number | undefined {
     return undefined;
   }
 
-  protected get reporter(): Reporter {
-    this.#reporter ??= new Reporter(this.connection, this.brokerId, this.#attempt, this.keepLogLines);
+  protected get [internal.reporter](): Reporter {
+    this.#reporter ??= new Reporter(
+      this[internal.connection],
+      this[internal.brokerId],
+      this.#attempt,
+      this[internal.keepLogLines],
+    );
     if (this.#attempt) this.#attempt.reporter = this.#reporter;
     return this.#reporter;
   }
 
-  protected read(view?: api.JobView): Promise<api.Job | undefined> {
-    return readJob(this.connection, this.brokerId, view);
+  protected [internal.read](view?: api.JobView): Promise<api.Job | undefined> {
+    return readJob(this[internal.connection], this[internal.brokerId], view);
   }
 
-  protected children(omitValues = false, states?: api.JobState[]): Promise<api.ChildValue[]> {
-    return readChildren(this.connection, this.brokerId, omitValues, states);
+  protected [internal.children](omitValues = false, states?: api.JobState[]): Promise<api.ChildValue[]> {
+    return readChildren(this[internal.connection], this[internal.brokerId], omitValues, states);
   }
 
-  protected childKey(child: api.ChildValue): string {
+  protected [internal.childKey](child: api.ChildValue): string {
     return child.key;
   }
 
-  protected describeChildFailures(children: api.ChildValue[]): Record<string, string> {
+  protected [internal.describeChildFailures](children: api.ChildValue[]): Record<string, string> {
     return Object.fromEntries(
-      children.map((child) => [this.childKey(child), child.error?.message ?? describeReason(child.finishReason)]),
+      children.map((child) => [
+        this[internal.childKey](child),
+        child.error?.message ?? describeReason(child.finishReason),
+      ]),
     );
   }
 
   /** Runs a finished job again. The request is not resent, because that could run the job twice. */
-  protected async requeue(request: Init<api.RetryJobRequest>): Promise<void> {
-    if (request.ifState) await this.connection.require("job_controls");
-    if (request.restart) await this.connection.require("durable_handlers");
-    const { laterSteps } = await this.connection.callOnce("RetryJob", { ...request, jobId: this.brokerId });
+  protected async [internal.requeue](request: Init<api.RetryJobRequest>): Promise<void> {
+    if (request.ifState) await this[internal.connection].require("job_controls");
+    if (request.restart) await this[internal.connection].require("durable_handlers");
+    const { laterSteps } = await this[internal.connection].callOnce("RetryJob", {
+      ...request,
+      jobId: this[internal.brokerId],
+    });
     if (laterSteps.length) {
       process.emitWarning(
         `job ${this.id}: these steps ran after its failure, and are not undone: ${laterSteps.join(", ")}`,
@@ -476,7 +500,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   }
 
   /** Returns the attempt that this process holds. BullMQ accepts the token "0" for any attempt. */
-  protected lock(token: string | undefined): Attempt {
+  protected [internal.lock](token: string | undefined): Attempt {
     const attempt = this.#heldAttempt();
     if (attempt && (!token || token === "0" || token === attempt.token)) return attempt;
     const message = attempt
@@ -489,17 +513,24 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     // A branch that outlives a suspension still has its run, which starts nothing more.
     if (this.#durableParts) return this.#durableParts;
     if (!this.#attempt?.endRun) throw new TypeError(`job.${method} is available only inside a worker's processor`);
-    const run = new Run(this.connection, this.#attempt, (text) => this.reporter.log(text, "warning").catch(() => {}));
+    const run = new Run(this[internal.connection], this.#attempt, (text) =>
+      this[internal.reporter].log(text, "warning").catch(() => {}),
+    );
     this.#durableParts = { run, steps: new Steps(run), waits: new Waits(run), calls: new Calls(run) };
     return this.#durableParts;
   }
 
   #heldAttempt(): Attempt | undefined {
-    return [this.#attempt, claimedAttempts.get(this.brokerId)].find((attempt) => attempt?.isHeld);
+    return [this.#attempt, claimedAttempts.get(this[internal.brokerId])].find((attempt) => attempt?.isHeld);
   }
 
   /** A failed child can still block its parent. A token that cannot read the job assumes that none does. */
   async #isBlocked(): Promise<boolean> {
-    return Boolean((await this.read(api.JobView.BASIC).catch(() => undefined))?.pendingChildren);
+    return Boolean((await this[internal.read](api.JobView.BASIC).catch(() => undefined))?.pendingChildren);
   }
 }
+
+// biome-ignore-start lint/correctness/noUnusedVariables: Merged declarations must have the same parameters.
+export interface JobBase<Data, Result, Name extends string, Progress> extends JobAliases {}
+// biome-ignore-end lint/correctness/noUnusedVariables: See above.
+defineAliases(JobBase.prototype, JOB_ALIASES);

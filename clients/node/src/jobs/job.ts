@@ -1,6 +1,7 @@
 import { status } from "@grpc/grpc-js";
 import type { Attempt } from "../attempts/attempt";
 import { AnvilError } from "../common/errors";
+import * as internal from "../common/internal";
 import { decodePayload, type Untyped } from "../common/payloads";
 import { boolean, shape } from "../common/validation";
 import * as api from "../generated/api";
@@ -56,12 +57,12 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
 
   /** Appends a line to the job's log, and resolves once the broker has stored it. Calls that are not awaited are batched. */
   async log(line: string): Promise<void> {
-    await this.reporter.log(line);
+    await this[internal.reporter].log(line);
   }
 
   /** Returns the current state, or "unknown" if the job has been removed. */
   async getState(): Promise<JobState | "unknown"> {
-    return toStateName((await this.read(api.JobView.BASIC))?.state) ?? "unknown";
+    return toStateName((await this[internal.read](api.JobView.BASIC))?.state) ?? "unknown";
   }
 
   /**
@@ -70,7 +71,7 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
    * @throws AnvilError with the reason JOB_FAILED, JOB_CANCELLED, WAIT_TIMEOUT or JOB_NOT_FOUND.
    */
   async waitUntilFinished(options: WaitOptions = {}): Promise<Result> {
-    const outcome = await waitForJob(this.connection, this.queueName, this.brokerId, options);
+    const outcome = await waitForJob(this[internal.connection], this.queueName, this[internal.brokerId], options);
     if (outcome.state === STATES.completed) return decodePayload(outcome.result, outcome.resultContentType) as Result;
     const reason = `JOB_${api.JobState[outcome.state]}`;
     throw new AnvilError({ code: status.ABORTED, reason, message: outcome.failure });
@@ -78,8 +79,8 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
 
   /** Returns the error messages of the failed and cancelled children, indexed by each child's `key`. */
   async getIgnoredChildrenFailures(): Promise<Record<string, string>> {
-    const children = await this.children(true);
-    return this.describeChildFailures(
+    const children = await this[internal.children](true);
+    return this[internal.describeChildFailures](
       children.filter((child) => isFinished(child) && child.state !== STATES.completed),
     );
   }
@@ -93,24 +94,24 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
     if (state !== undefined) checkFinishedState(state, "state");
     checkRetry(options, "options");
     const { resetAttemptsMade: resetAttempts, restart } = options;
-    await this.requeue({ ifState: state && STATES[state], resetAttempts, restart });
+    await this[internal.requeue]({ ifState: state && STATES[state], resetAttempts, restart });
   }
 
   /** Sends a dead letter back to the queue in which it failed, and deletes it. Returns the job that will run. */
   async redrive(): Promise<{ id: string; queueName: string }> {
-    await this.connection.require("redrive");
-    const { jobId, queue } = await this.connection.callOnce("RedriveJob", { jobId: this.brokerId });
+    await this[internal.connection].require("redrive");
+    const { jobId, queue } = await this[internal.connection].callOnce("RedriveJob", { jobId: this[internal.brokerId] });
     return { id: jobId, queueName: queue };
   }
 
   /** Completes a job that came from `worker.getNextJob`. */
   moveToCompleted(result: Result, token?: string): Promise<void> {
-    return this.complete(result, token);
+    return this[internal.complete](result, token);
   }
 
   /** Fails the attempt of a job that came from `worker.getNextJob`. The job is retried if it has attempts left. */
   moveToFailed(error: Error, token?: string): Promise<void> {
-    return this.fail(error, token);
+    return this[internal.fail](error, token);
   }
 
   toJSON() {

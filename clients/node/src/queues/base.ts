@@ -1,6 +1,7 @@
 import { status } from "@grpc/grpc-js";
 import { notify } from "../common/async";
 import { AnvilError, hasReason, ignoreNotFound } from "../common/errors";
+import * as internal from "../common/internal";
 import type { Init } from "../common/payloads";
 import { toJson, type Untyped } from "../common/payloads";
 import { anything, check, integer, milliseconds, shape, text } from "../common/validation";
@@ -57,17 +58,17 @@ const checkRetryJobs = shape<RetryJobsOptions>({ state: checkFinishedState, time
 
 /** The methods that change a queue, which the client's `Queue` shares with the one in the BullMQ layer. */
 export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]>> extends QueueGetters<J, Events> {
-  readonly #producer = new JobProducer(this.connection);
-  readonly #flows = new FlowWriter(this.connection);
+  readonly #producer = new JobProducer(this[internal.connection]);
+  readonly #flows = new FlowWriter(this[internal.connection]);
 
   /** Stops deliveries to all workers. Jobs that they already hold can finish. */
   async pause(): Promise<void> {
-    await this.connection.call("PauseQueue", { queue: this.brokerName });
+    await this[internal.connection].call("PauseQueue", { queue: this.brokerName });
     notify(this, "paused");
   }
 
   async resume(): Promise<void> {
-    await this.connection.call("ResumeQueue", { queue: this.brokerName }).catch(ignoreNotFound);
+    await this[internal.connection].call("ResumeQueue", { queue: this.brokerName }).catch(ignoreNotFound);
     notify(this, "resumed");
   }
 
@@ -75,34 +76,34 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
   async configure(settings: QueueSettings): Promise<void> {
     checkSettings(settings, "settings");
     const { keepCompleted, keepFailed, ...others } = settings;
-    if (settings.deadLetterQueue || settings.deadLetterJob) await this.connection.require("dead_letters");
-    await this.update({ maxCompleted: keepCompleted, maxFailed: keepFailed, ...others });
+    if (settings.deadLetterQueue || settings.deadLetterJob) await this[internal.connection].require("dead_letters");
+    await this[internal.update]({ maxCompleted: keepCompleted, maxFailed: keepFailed, ...others });
   }
 
   /** Limits the number of active jobs across all workers. Use 0 to remove the limit. */
   async setGlobalConcurrency(concurrency: number): Promise<void> {
     integer(0)(concurrency, "concurrency");
-    await this.update({ maxActive: concurrency });
+    await this[internal.update]({ maxActive: concurrency });
   }
 
   async removeGlobalConcurrency(): Promise<void> {
-    await this.update({ maxActive: 0 });
+    await this[internal.update]({ maxActive: 0 });
   }
 
   async removeGlobalRateLimit(): Promise<void> {
-    await this.update({ rateLimit: { max: 0 } });
+    await this[internal.update]({ rateLimit: { max: 0 } });
   }
 
   /** Keeps all workers from starting jobs for this many milliseconds. */
   rateLimit(durationMs: number): Promise<void> {
-    return holdQueue(this.connection, this.brokerName, durationMs);
+    return holdQueue(this[internal.connection], this.brokerName, durationMs);
   }
 
   /** Ends `rateLimit`, and starts a new window for the workers' limiters. Returns 1 if jobs were being held back. */
   async removeRateLimitKey(): Promise<number> {
     const wasLimited = (await this.getRateLimitTtl()) > 0;
     const request = { queue: this.brokerName, durationMs: 0, resetWorkerLimits: true };
-    await this.connection.call("RateLimitFor", request).catch(ignoreNotFound);
+    await this[internal.connection].call("RateLimitFor", request).catch(ignoreNotFound);
     return wasLimited ? 1 : 0;
   }
 
@@ -110,17 +111,19 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
   async removeDeduplicationKey(deduplicationId: string): Promise<number> {
     text(deduplicationId, "id");
     const request = { queue: this.brokerName, deduplicationId };
-    return (await this.connection.callOnce("ReleaseDeduplication", request).catch(ignoreNotFound))?.released ? 1 : 0;
+    return (await this[internal.connection].callOnce("ReleaseDeduplication", request).catch(ignoreNotFound))?.released
+      ? 1
+      : 0;
   }
 
   /** Deletes a job and its descendants. Returns 0 if any of them is running, and otherwise 1. */
   async remove(id: string, { removeChildren = true } = {}): Promise<number> {
-    const job = await this.find(id, api.JobView.BASIC);
+    const job = await this[internal.find](id, api.JobView.BASIC);
     if (job?.childCount && !removeChildren) {
       throw new TypeError("options.removeChildren: must be true, because a job is always removed with its children");
     }
     try {
-      if (job) await removeJob(this.connection, job.jobId, this.keepsOutcomesForParents);
+      if (job) await removeJob(this[internal.connection], job.jobId, this[internal.keepsOutcomesForParents]);
     } catch (error) {
       if (hasReason(error, "JOB_ACTIVE")) return 0;
       throw error;
@@ -141,7 +144,7 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
 
   /** Ends the delay of every delayed job. */
   async promoteJobs(_options?: { count?: number }): Promise<void> {
-    await this.connection
+    await this[internal.connection]
       .collect("PromoteJobs", { filter: { queue: this.brokerName } }, () => [])
       .catch(ignoreNotFound);
   }
@@ -149,48 +152,48 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
   /** Waits for pending adds, and then disconnects. */
   async close(): Promise<void> {
     await Promise.all([this.#producer.close(), this.#flows.close()]);
-    this.connection.close();
+    this[internal.connection].close();
   }
 
   /** Whether a removal keeps a finished child until its parent no longer needs its outcome. */
-  protected get keepsOutcomesForParents(): boolean {
+  protected get [internal.keepsOutcomesForParents](): boolean {
     return false;
   }
 
   /** Adds a job, or a child of an existing job, and returns the broker's ID for it. */
-  protected addOne(job: Spec | FlowNode): Promise<string> {
+  protected [internal.addOne](job: Spec | FlowNode): Promise<string> {
     return "job" in job ? this.#flows.add(job).then(({ jobId }) => jobId) : this.#producer.add(job);
   }
 
   /** Adds the independent jobs in atomic batches, and then the children of existing jobs. */
-  protected async addMany(jobs: (Spec | FlowNode)[]): Promise<string[]> {
+  protected async [internal.addMany](jobs: (Spec | FlowNode)[]): Promise<string[]> {
     const children = jobs.filter((job) => "job" in job);
     if (!children.length) return this.#producer.addBulk(jobs as Spec[]);
-    await this.connection.require(...nodeFeatures(children));
+    await this[internal.connection].require(...nodeFeatures(children));
     const ids = (await this.#producer.addBulk(jobs.filter((job): job is Spec => !("job" in job)))).values();
     const childIds = (await this.#flows.addBulk(children)).map(({ jobId }) => jobId).values();
     return jobs.map((job) => ("job" in job ? childIds : ids).next().value as string);
   }
 
-  protected async update(config: Init<api.QueueConfig>): Promise<void> {
-    await this.connection.call("UpdateQueue", { queue: this.brokerName, config });
+  protected async [internal.update](config: Init<api.QueueConfig>): Promise<void> {
+    await this[internal.connection].call("UpdateQueue", { queue: this.brokerName, config });
   }
 
-  protected async limitRate(max: number, windowMs: number, strict: boolean): Promise<void> {
+  protected async [internal.limitRate](max: number, windowMs: number, strict: boolean): Promise<void> {
     integer(0)(max, "max");
     milliseconds(windowMs, "duration");
-    if (strict) await this.connection.require("strict_rate_limits");
-    await this.update({ rateLimit: { max, windowMs, strict } });
+    if (strict) await this[internal.connection].require("strict_rate_limits");
+    await this[internal.update]({ rateLimit: { max, windowMs, strict } });
   }
 
   /** Reports the jobs that were skipped. A request is not resent, because that could run a job twice. */
-  protected async retryAll(
+  protected async [internal.retryAll](
     options: RetryJobsOptions,
     { keepAttempts = false, cancelled = false, skipCompensated = false } = {},
   ): Promise<{ skipped: number; compensated: string[] }> {
     checkRetryJobs(options, "options");
-    if (keepAttempts) await this.connection.require("job_controls");
-    if (skipCompensated) await this.connection.require("compensated_retries");
+    if (keepAttempts) await this[internal.connection].require("job_controls");
+    if (skipCompensated) await this[internal.connection].require("compensated_retries");
     const failed = cancelled ? [api.JobState.FAILED, api.JobState.CANCELLED] : [api.JobState.FAILED];
     const states = options.state === "completed" ? [api.JobState.COMPLETED] : failed;
     const filter = { queue: this.brokerName, states, finishedBeforeAtMs: options.timestamp && options.timestamp + 1 };
@@ -198,7 +201,7 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
     let skipped = 0;
     const compensated: string[] = [];
     do {
-      const page = await this.connection
+      const page = await this[internal.connection]
         .callOnce("RetryJobs", { filter, keepAttempts, skipCompensated, pageToken })
         .catch(ignoreNotFound);
       pageToken = page?.nextPageToken ?? "";
@@ -208,13 +211,15 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
     return { skipped, compensated };
   }
 
-  protected async drainJobs(request: Request<"DrainQueue">): Promise<void> {
-    if (request.includeStarted) await this.connection.require("job_controls");
-    await this.connection.collect("DrainQueue", { ...request, queue: this.brokerName }, () => []).catch(ignoreNotFound);
+  protected async [internal.drainJobs](request: Request<"DrainQueue">): Promise<void> {
+    if (request.includeStarted) await this[internal.connection].require("job_controls");
+    await this[internal.connection]
+      .collect("DrainQueue", { ...request, queue: this.brokerName }, () => [])
+      .catch(ignoreNotFound);
   }
 
   /** Removes up to `limit` jobs that are older than `grace` milliseconds, and returns the broker's responses. */
-  protected async cleanJobs(
+  protected async [internal.cleanJobs](
     grace: number,
     limit: number,
     selection: Request<"CleanQueue">,
@@ -227,7 +232,7 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
     do {
       request.limit = Math.min(remaining, MAX_BATCH_ITEMS);
       // Resending after a lost response could remove more jobs than the limit allows.
-      const page = await this.connection.callOnce("CleanQueue", request).catch(ignoreNotFound);
+      const page = await this[internal.connection].callOnce("CleanQueue", request).catch(ignoreNotFound);
       if (!page) break;
       pages.push(page);
       remaining -= page.removedCount;
@@ -236,40 +241,49 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
     return pages;
   }
 
-  protected async removeEverything(force: boolean | undefined, removeSchedulers: boolean | undefined): Promise<void> {
-    if (removeSchedulers) await this.connection.require("job_controls");
+  protected async [internal.removeEverything](
+    force: boolean | undefined,
+    removeSchedulers: boolean | undefined,
+  ): Promise<void> {
+    if (removeSchedulers) await this[internal.connection].require("job_controls");
     const request = {
       queue: this.brokerName,
       confirm: this.brokerName,
       force,
       removeSchedulers,
-      keepForParent: this.keepsOutcomesForParents,
+      keepForParent: this[internal.keepsOutcomesForParents],
     };
-    await this.connection.collect("ObliterateQueue", request, () => []).catch(ignoreNotFound);
+    await this[internal.connection].collect("ObliterateQueue", request, () => []).catch(ignoreNotFound);
   }
 
-  protected async findScheduler(name: string): Promise<api.Scheduler | undefined> {
+  protected async [internal.findScheduler](name: string): Promise<api.Scheduler | undefined> {
     text(name, "id");
-    return (await this.connection.call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler ?? undefined;
+    return (
+      (await this[internal.connection].call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler ?? undefined
+    );
   }
 
-  protected schedulerList(selection?: SchedulerSelection): SchedulerList {
-    return new SchedulerList(this.connection, this.brokerName, selection);
+  protected [internal.schedulerList](selection?: SchedulerSelection): SchedulerList {
+    return new SchedulerList(this[internal.connection], this.brokerName, selection);
   }
 
-  protected async storeScheduler(name: string, spec: Init<api.SchedulerSpec>): Promise<api.UpsertSchedulerResponse> {
-    await this.connection.require(...specFeatures([spec.job ?? {}]));
-    if (spec.concurrencyPolicy === api.ConcurrencyPolicy.COALESCE) await this.connection.require("job_controls");
-    return this.connection.call("UpsertScheduler", { scheduler: { name, spec } });
+  protected async [internal.storeScheduler](
+    name: string,
+    spec: Init<api.SchedulerSpec>,
+  ): Promise<api.UpsertSchedulerResponse> {
+    await this[internal.connection].require(...specFeatures([spec.job ?? {}]));
+    if (spec.concurrencyPolicy === api.ConcurrencyPolicy.COALESCE)
+      await this[internal.connection].require("job_controls");
+    return this[internal.connection].call("UpsertScheduler", { scheduler: { name, spec } });
   }
 
   async getJobSchedulersCount(): Promise<number> {
-    return this.schedulerList().count();
+    return this[internal.schedulerList]().count();
   }
 
   async #reporter(id: string, keepLines?: number): Promise<Reporter> {
-    const job = await this.find(id, api.JobView.BASIC);
-    if (job) return new Reporter(this.connection, job.jobId, undefined, keepLines);
+    const job = await this[internal.find](id, api.JobView.BASIC);
+    if (job) return new Reporter(this[internal.connection], job.jobId, undefined, keepLines);
     throw new AnvilError({ code: status.NOT_FOUND, reason: "JOB_NOT_FOUND", message: `Missing key for job ${id}.` });
   }
 }

@@ -1,6 +1,8 @@
 import { EventEmitter } from "node:events";
+import { defineAliases, QUEUE_EVENTS_ALIASES, type QueueEventsAliases } from "../common/aliases";
 import { Deferred, notify, notifyDisconnected } from "../common/async";
 import { type AnvilError, closedError, describeReason, ignoreNotFound } from "../common/errors";
+import * as internal from "../common/internal";
 import { decodeLeniently, type Untyped } from "../common/payloads";
 import { rejectEvents } from "../common/validation";
 import { type Event, EventKind, FinishReason, JobState, MatchedBy } from "../generated/api";
@@ -29,8 +31,9 @@ const STATE_EVENTS: Partial<Record<JobState, string>> = {
 const NOT_TRANSITIONS = [EventKind.DUPLICATE, EventKind.REMOVED, EventKind.SCHEDULER_TICKED];
 
 /** The event stream that the client's `QueueEvents` shares with the one in the BullMQ layer. */
+// biome-ignore lint/suspicious/noUnsafeDeclarationMerging: `defineAliases` implements the interface.
 export abstract class QueueEventsBase<Events extends Record<keyof Events, Untyped[]>> extends EventEmitter<Events> {
-  protected readonly connection: Connection;
+  protected readonly [internal.connection]: Connection;
   readonly #queue: string;
   readonly #ready = new Deferred();
   #running: Promise<void> | undefined;
@@ -44,24 +47,24 @@ export abstract class QueueEventsBase<Events extends Record<keyof Events, Untype
     rejectEvents(this as EventEmitter, { cleaned: "Use the result of queue.clean" });
     this.#queue = queue;
     this.#cursor = cursor;
-    this.connection = new Connection(readSettings(connection));
+    this[internal.connection] = new Connection(readSettings(connection));
   }
 
   /** Resolves once the subscription has started, so that every later event is emitted. Before `run`, it only connects. */
   async waitUntilReady(): Promise<void> {
-    await (this.#running ? this.#ready.promise : this.connection.call("GetServerInfo", {}));
+    await (this.#running ? this.#ready.promise : this[internal.connection].call("GetServerInfo", {}));
   }
 
   /** Starts the subscription if necessary, and resolves when it has been closed. */
   run(): Promise<void> {
-    this.#running ??= this.connection
+    this.#running ??= this[internal.connection]
       .keepStreaming(
         (onOpen) => this.#watch(onOpen),
         (error) => notifyDisconnected(this, error),
       )
       .catch((error) => {
         this.#ready.reject(error);
-        this.connection.close();
+        this[internal.connection].close();
         throw error;
       });
     return this.#running;
@@ -69,18 +72,18 @@ export abstract class QueueEventsBase<Events extends Record<keyof Events, Untype
 
   async close(): Promise<void> {
     this.#ready.reject(closedError());
-    this.connection.close();
+    this[internal.connection].close();
     await this.#running?.catch(() => {});
   }
 
-  protected abstract publish(name: string, event: Event): void;
+  protected abstract [internal.publish](name: string, event: Event): void;
 
-  protected get isRunning(): boolean {
+  protected get [internal.isRunning](): boolean {
     return this.#running !== undefined;
   }
 
   /** Returns the names under which an event is emitted, in order. */
-  protected namesOf({ kind, matchedBy, state, previousState, finishReason }: Event): string[] {
+  protected [internal.namesOf]({ kind, matchedBy, state, previousState, finishReason }: Event): string[] {
     const name =
       kind === EventKind.DUPLICATE && matchedBy === MatchedBy.DEDUPLICATION ? "deduplicated" : KIND_EVENTS[kind];
     const names = name ? [name] : [];
@@ -91,7 +94,7 @@ export abstract class QueueEventsBase<Events extends Record<keyof Events, Untype
   }
 
   /** Returns the fields that an event has in addition to `jobId`. */
-  protected detailsOf(name: string, event: Event): object {
+  protected [internal.detailsOf](name: string, event: Event): object {
     switch (name) {
       case "completed":
         if (event.resultUnavailable) return { returnvalue: undefined, resultUnavailable: true };
@@ -111,13 +114,13 @@ export abstract class QueueEventsBase<Events extends Record<keyof Events, Untype
   }
 
   async #watch(onOpen: () => void): Promise<AnvilError> {
-    const stream = this.connection.stream("WatchEvents", ({ events, cursor, gap }) => {
+    const stream = this[internal.connection].stream("WatchEvents", ({ events, cursor, gap }) => {
       onOpen();
       this.#ready.resolve();
       this.#cursor = cursor;
       if (gap) notify(this, "gap");
       for (const event of events) {
-        for (const name of this.namesOf(event)) this.publish(name, event);
+        for (const name of this[internal.namesOf](event)) this[internal.publish](name, event);
         if (event.kind === EventKind.COMPLETED || event.kind === EventKind.FAILED) this.#finishCursor = event.cursor;
       }
       if (this.#finishCursor && (this as EventEmitter).listenerCount("drained"))
@@ -134,12 +137,17 @@ export abstract class QueueEventsBase<Events extends Record<keyof Events, Untype
       for (let cursor = this.#finishCursor; cursor; cursor = this.#finishCursor) {
         this.#finishCursor = undefined;
         const request = { queue: this.#queue, countDueAsWaiting: true };
-        const counts = (await this.connection.call("GetQueue", request).catch(ignoreNotFound))?.queue?.counts;
+        const counts = (await this[internal.connection].call("GetQueue", request).catch(ignoreNotFound))?.queue?.counts;
         if (!counts?.waiting && !counts?.active && !this.#finishCursor) notify(this, "drained", cursor);
       }
     } catch (error) {
-      if (!this.connection.closed) notifyDisconnected(this, error as Error);
+      if (!this[internal.connection].closed) notifyDisconnected(this, error as Error);
     }
     this.#drainCheck = undefined;
   }
 }
+
+// biome-ignore-start lint/correctness/noUnusedVariables: Merged declarations must have the same parameters.
+export interface QueueEventsBase<Events extends Record<keyof Events, Untyped[]>> extends QueueEventsAliases {}
+// biome-ignore-end lint/correctness/noUnusedVariables: See above.
+defineAliases(QueueEventsBase.prototype, QUEUE_EVENTS_ALIASES);

@@ -1,5 +1,7 @@
 import { EventEmitter } from "node:events";
+import { defineAliases, QUEUE_ALIASES, type QueueAliases } from "../common/aliases";
 import { ignoreNotFound } from "../common/errors";
+import * as internal from "../common/internal";
 import type { Untyped } from "../common/payloads";
 import { text } from "../common/validation";
 import * as api from "../generated/api";
@@ -25,9 +27,10 @@ export interface Metrics {
 const METRICS_HISTORY_MS = 86_400_000;
 
 /** The methods that read a queue, which the client's `Queue` shares with the one in the BullMQ layer. */
+// biome-ignore lint/suspicious/noUnsafeDeclarationMerging: `defineAliases` implements the interface.
 export abstract class QueueGetters<J, Events extends Record<keyof Events, Untyped[]>> extends EventEmitter<Events> {
   /** @internal The queue's jobs and the Bull Board adapter share this connection. */
-  readonly connection: Connection;
+  readonly [internal.connection]: Connection;
 
   /** @param brokerName The broker's name for the queue, which includes any prefix. */
   constructor(
@@ -35,7 +38,7 @@ export abstract class QueueGetters<J, Events extends Record<keyof Events, Untype
     connection: BaseOptions["connection"],
   ) {
     super();
-    this.connection = new Connection(readSettings(connection));
+    this[internal.connection] = new Connection(readSettings(connection));
   }
 
   abstract getJobs(states: ListedState, start?: number, end?: number, asc?: boolean): Promise<J[]>;
@@ -43,12 +46,12 @@ export abstract class QueueGetters<J, Events extends Record<keyof Events, Untype
   /** Returns the total number of jobs in the given states. */
   abstract getJobCountByTypes(...states: ListedState[]): Promise<number>;
 
-  protected abstract toJob(brokerId: string, fields: JobFields): J;
+  protected abstract [internal.toJob](brokerId: string, fields: JobFields): J;
 
   /** Returns the job, or undefined if it is not in this queue. */
   async getJob(id: string): Promise<J | undefined> {
-    const job = await this.find(id);
-    return job && this.toJob(job.jobId, job);
+    const job = await this[internal.find](id);
+    return job && this[internal.toJob](job.jobId, job);
   }
 
   getWaiting(start = 0, end = -1): Promise<J[]> {
@@ -114,16 +117,16 @@ export abstract class QueueGetters<J, Events extends Record<keyof Events, Untype
 
   /** Returns a range of log lines, as in `getJobs`, and the total number of lines. */
   async getJobLogs(id: string, start = 0, end = -1, asc = true): Promise<{ logs: string[]; count: number }> {
-    const jobId = (await this.find(id, api.JobView.BASIC))?.jobId ?? id;
-    if ((start !== 0 || end !== -1) && (await this.connection.supports("ranges"))) {
-      const { total: count } = await this.connection.call("ListJobLogs", { jobId, skip: MAX_STORED_LINES });
+    const jobId = (await this[internal.find](id, api.JobView.BASIC))?.jobId ?? id;
+    if ((start !== 0 || end !== -1) && (await this[internal.connection].supports("ranges"))) {
+      const { total: count } = await this[internal.connection].call("ListJobLogs", { jobId, skip: MAX_STORED_LINES });
       const [first, last] = resolveRange(start, Math.min(end, count - 1), count);
       if (last < first) return { logs: [], count };
       const request = { jobId, skip: asc ? first : count - 1 - last, pageSize: last - first + 1 };
-      const logs = (await this.connection.call("ListJobLogs", request)).lines.map(({ line }) => line);
+      const logs = (await this[internal.connection].call("ListJobLogs", request)).lines.map(({ line }) => line);
       return { logs: asc ? logs : logs.reverse(), count };
     }
-    const lines = await this.connection.collect("ListJobLogs", { jobId }, (page) => page.lines);
+    const lines = await this[internal.connection].collect("ListJobLogs", { jobId }, (page) => page.lines);
     return { logs: selectRange(lines, start, end, asc).map(({ line }) => line), count: lines.length };
   }
 
@@ -131,37 +134,41 @@ export abstract class QueueGetters<J, Events extends Record<keyof Events, Untype
   async getDeduplicationJobId(deduplicationId: string): Promise<string | null> {
     text(deduplicationId, "id");
     const request = { queue: this.brokerName, deduplicationId };
-    const jobId = (await this.connection.call("GetDeduplication", request).catch(ignoreNotFound))?.jobId;
-    return jobId ? (await this.find(jobId, api.JobView.BASIC))?.customId || jobId : null;
+    const jobId = (await this[internal.connection].call("GetDeduplication", request).catch(ignoreNotFound))?.jobId;
+    return jobId ? (await this[internal.find](jobId, api.JobView.BASIC))?.customId || jobId : null;
   }
 
   async isPaused(): Promise<boolean> {
-    return (await this.describe())?.config?.paused ?? false;
+    return (await this[internal.describe]())?.config?.paused ?? false;
   }
 
   /** Returns whether the queue has as many active jobs as its global concurrency allows. */
   async isMaxed(): Promise<boolean> {
-    const queue = await this.describe();
+    const queue = await this[internal.describe]();
     return (queue?.counts?.active ?? 0) >= (queue?.config?.maxActive || Infinity);
   }
 
   async getGlobalConcurrency(): Promise<number | null> {
-    return (await this.describe())?.config?.maxActive || null;
+    return (await this[internal.describe]())?.config?.maxActive || null;
   }
 
   async getGlobalRateLimit(): Promise<{ max: number; duration: number } | null> {
-    const limit = (await this.describe())?.config?.rateLimit;
+    const limit = (await this[internal.describe]())?.config?.rateLimit;
     return limit?.max ? { max: limit.max, duration: limit.windowMs } : null;
   }
 
   /** Returns the milliseconds until a rate limit lets the next job start, or 0 if none is holding jobs back. */
   async getRateLimitTtl(): Promise<number> {
-    return Math.max(0, ((await this.describe())?.rateLimitedUntilAtMs ?? 0) - Date.now());
+    return Math.max(0, ((await this[internal.describe]())?.rateLimitedUntilAtMs ?? 0) - Date.now());
   }
 
   /** Lists the connected workers. `age` is the number of seconds since one connected. */
   async getWorkers(): Promise<Record<string, string>[]> {
-    const workers = await this.connection.collect("ListWorkers", { queue: this.brokerName }, (page) => page.workers);
+    const workers = await this[internal.connection].collect(
+      "ListWorkers",
+      { queue: this.brokerName },
+      (page) => page.workers,
+    );
     return workers.map(({ identity, connectedAtMs }) => ({
       id: identity?.workerId ?? "",
       name: identity?.name ?? "",
@@ -172,14 +179,15 @@ export abstract class QueueGetters<J, Events extends Record<keyof Events, Untype
 
   async getWorkersCount(): Promise<number> {
     const request = { queue: this.brokerName, countOnly: true, pageSize: 1000 };
-    return this.connection.sum("ListWorkers", request, (page) => page.count + page.workers.length);
+    return this[internal.connection].sum("ListWorkers", request, (page) => page.count + page.workers.length);
   }
 
   /** Returns the numbers of jobs that finished per minute since the broker started, for up to 24 hours. */
   async getMetrics(state: FinishedState, start = 0, end = -1): Promise<Metrics> {
     checkFinishedState(state, "type");
     const request = { queue: this.brokerName, startAtMs: Date.now() - METRICS_HISTORY_MS };
-    const points = (await this.connection.call("GetQueueMetrics", request).catch(ignoreNotFound))?.points ?? [];
+    const points =
+      (await this[internal.connection].call("GetQueueMetrics", request).catch(ignoreNotFound))?.points ?? [];
     const [current = 0, ...history] = points.map((point) => point[state]).reverse();
     const prevCount = history.reduce((total, count) => total + count, 0);
     return {
@@ -191,15 +199,20 @@ export abstract class QueueGetters<J, Events extends Record<keyof Events, Untype
 
   /** Resolves once the broker responds. Calling this is optional. */
   async waitUntilReady(): Promise<void> {
-    await this.connection.call("GetServerInfo", {});
+    await this[internal.connection].call("GetServerInfo", {});
   }
 
-  protected find(id: string, view?: api.JobView): Promise<api.Job | undefined> {
-    return findJob(this.connection, this.brokerName, id, view);
+  protected [internal.find](id: string, view?: api.JobView): Promise<api.Job | undefined> {
+    return findJob(this[internal.connection], this.brokerName, id, view);
   }
 
-  protected async describe(options: Request<"GetQueue"> = {}): Promise<api.Queue | undefined> {
+  protected async [internal.describe](options: Request<"GetQueue"> = {}): Promise<api.Queue | undefined> {
     const request = { ...options, queue: this.brokerName };
-    return (await this.connection.call("GetQueue", request).catch(ignoreNotFound))?.queue ?? undefined;
+    return (await this[internal.connection].call("GetQueue", request).catch(ignoreNotFound))?.queue ?? undefined;
   }
 }
+
+// biome-ignore-start lint/correctness/noUnusedVariables: Merged declarations must have the same parameters.
+export interface QueueGetters<J, Events extends Record<keyof Events, Untyped[]>> extends QueueAliases {}
+// biome-ignore-end lint/correctness/noUnusedVariables: See above.
+defineAliases(QueueGetters.prototype, QUEUE_ALIASES);

@@ -3,8 +3,10 @@ import { EventEmitter } from "node:events";
 import { hostname } from "node:os";
 import { status } from "@grpc/grpc-js";
 import type { Attempt, Holder } from "../attempts/attempt";
+import { defineAliases, WORKER_ALIASES, type WorkerAliases } from "../common/aliases";
 import { AsyncContext, Deferred, type Emitter, notify, notifyDisconnected } from "../common/async";
 import { AnvilError, closedError, describeFailure } from "../common/errors";
+import * as internal from "../common/internal";
 import type { Untyped } from "../common/payloads";
 import { traceRun } from "../common/telemetry";
 import { performance } from "../common/timers";
@@ -33,13 +35,14 @@ function newWorkerId(suffix: string): string {
 }
 
 /** The job loop that the client's `Worker` shares with the one in the BullMQ layer. */
+// biome-ignore lint/suspicious/noUnsafeDeclarationMerging: `defineAliases` implements the interface.
 export abstract class WorkerBase<
   J extends JobBase<Untyped, Untyped, string, Untyped>,
   Events extends Record<keyof Events, Untyped[]>,
 > extends EventEmitter<Events> {
   readonly id: string;
   /** @internal The worker's jobs share this connection. */
-  readonly connection: Connection;
+  readonly [internal.connection]: Connection;
   readonly #queue: string;
   readonly #options: WorkerOptions;
   readonly #processor: AnyProcessor<J> | undefined;
@@ -71,10 +74,10 @@ export abstract class WorkerBase<
     // A prefetched job would count toward the rate limit before it starts.
     this.#prefetch = new Prefetch(this.#concurrency, options.limiter ? 0 : (options.prefetch ?? undefined));
     // A worker must keep trying to report its outcomes.
-    this.connection = new Connection({ ...readSettings(options.connection), failFast: false });
+    this[internal.connection] = new Connection({ ...readSettings(options.connection), failFast: false });
     const holder: Holder = {
       ...toHolderSettings(options),
-      connection: this.connection,
+      connection: this[internal.connection],
       maxResultBytes: () => this.#session.maxFrameBytes,
       report: (report) => this.#session.reports.send(report),
       forget: (attempt) => {
@@ -85,7 +88,7 @@ export abstract class WorkerBase<
     };
     const sessionOptions = toSessionOptions(this.id, queue, options, processor !== undefined);
     this.#claims = new Claims(holder, sessionOptions);
-    this.#session = new Session(this.connection, holder, sessionOptions, {
+    this.#session = new Session(this[internal.connection], holder, sessionOptions, {
       capacity: () =>
         this.#started && !this.#paused
           ? this.#concurrency + this.#prefetch.count - this.#busySlots - this.#waiting.length
@@ -98,7 +101,7 @@ export abstract class WorkerBase<
       onOutage: (error) => notifyDisconnected(this, error),
       onDeliveries: (attempts) => this.#onDeliveries(attempts),
       onSettled: (attempt, state) => this.#onSettled(attempt, state),
-      onLeaseLost: ({ job, interruption }) => job && this.onInterrupted(job, interruption as AnvilError),
+      onLeaseLost: ({ job, interruption }) => job && this[internal.onInterrupted](job, interruption as AnvilError),
       onRenewed: (attempts) => this.#onRenewed(attempts),
       onNotices: (stalls, failures) => this.#onNotices(stalls, failures),
       onRoundTrip: (elapsedMs) => this.#prefetch.recordRoundTrip(elapsedMs),
@@ -116,18 +119,18 @@ export abstract class WorkerBase<
     checkConcurrency(concurrency, "concurrency");
     this.#concurrency = concurrency;
     this.#prefetch.concurrency = concurrency;
-    this.connection.context.run(() => this.#fillSlots());
+    this[internal.connection].context.run(() => this.#fillSlots());
     this.#session.updateCredit();
   }
 
   /** Connects if necessary, and resolves once the worker has connected. This does not start it. */
   waitUntilReady(): Promise<void> {
-    this.connect().catch(() => {});
+    this[internal.connect]().catch(() => {});
     return this.#ready.promise;
   }
 
   isRunning(): boolean {
-    return this.#started && !this.connection.closed;
+    return this.#started && !this[internal.connection].closed;
   }
 
   isPaused(): boolean {
@@ -157,7 +160,7 @@ export abstract class WorkerBase<
 
   /** Keeps all of the queue's workers from starting jobs for this many milliseconds. */
   rateLimit(durationMs: number): Promise<void> {
-    return holdQueue(this.connection, this.#queue, durationMs);
+    return holdQueue(this[internal.connection], this.#queue, durationMs);
   }
 
   /** Aborts the signal of a job that this worker is running, and returns whether it has the job. */
@@ -190,52 +193,52 @@ export abstract class WorkerBase<
       this.#forced = true;
       for (const attempt of this.#session.held.values()) {
         if (attempt.settlement) continue;
-        if (this.abandonsJobs) this.#session.held.delete(attempt.leaseToken);
+        if (this[internal.abandonsJobs]) this.#session.held.delete(attempt.leaseToken);
         else this.#release(attempt, "the worker was closed");
         attempt.interrupt("CLOSED", "the worker was closed");
       }
     }
     this.#disconnectIfDrained();
     // A fatal error is reported by `run` or by the error event.
-    await this.connect().catch(() => {});
+    await this[internal.connect]().catch(() => {});
   }
 
-  protected abstract toJob(brokerId: string, fields: JobFields, attempt?: Attempt): J;
+  protected abstract [internal.toJob](brokerId: string, fields: JobFields, attempt?: Attempt): J;
 
   /** Whether a result that is not JSON fails only the attempt, instead of the whole job. */
-  protected get retriesUnserializable(): boolean {
+  protected get [internal.retriesUnserializable](): boolean {
     return false;
   }
 
   /** Whether a forced close leaves the running jobs to stall, instead of returning them to the queue. */
-  protected get abandonsJobs(): boolean {
+  protected get [internal.abandonsJobs](): boolean {
     return false;
   }
 
-  protected get readsSchedulers(): boolean {
+  protected get [internal.readsSchedulers](): boolean {
     return false;
   }
 
-  protected onInterrupted(job: J, error: AnvilError): void {
+  protected [internal.onInterrupted](job: J, error: AnvilError): void {
     notify(this, "interrupted", job, error);
   }
 
   /** Opens the session if necessary, and resolves when it has closed. */
-  protected connect(): Promise<void> {
-    this.#connected ??= this.connection.context.run(() => this.#runSession());
+  protected [internal.connect](): Promise<void> {
+    this.#connected ??= this[internal.connection].context.run(() => this.#runSession());
     return this.#connected;
   }
 
   /** Starts taking jobs, and resolves when the worker has closed. */
-  protected async start(): Promise<void> {
+  protected async [internal.start](): Promise<void> {
     if (!this.#processor) throw new Error("No process function is defined. Pass a processor, or call getNextJob.");
-    if (!this.#started) this.connection.context = new AsyncContext();
+    if (!this.#started) this[internal.connection].context = new AsyncContext();
     this.#started = true;
     this.#session.updateCredit();
-    await this.connect();
+    await this[internal.connect]();
   }
 
-  protected async claim(token: string, block: boolean, waitMs: number): Promise<J | undefined> {
+  protected async [internal.claim](token: string, block: boolean, waitMs: number): Promise<J | undefined> {
     // The session declares the worker's limiter.
     await this.waitUntilReady().catch((error) => this.#closing || Promise.reject(error));
     if (this.#paused || this.#closing) return undefined;
@@ -257,7 +260,7 @@ export abstract class WorkerBase<
       this.#ready.reject(error);
       throw error;
     } finally {
-      this.connection.close();
+      this[internal.connection].close();
       this.#idle?.resolve();
       notify(this, "closed");
     }
@@ -290,7 +293,7 @@ export abstract class WorkerBase<
       try {
         if (attempt.delivery.attempt > 1 || attempt.delivery.scheduler) await this.#readHistory(attempt);
         if (this.#forced) break;
-        result = await this.connection.context.run(this.#process.bind(this, attempt));
+        result = await this[internal.connection].context.run(this.#process.bind(this, attempt));
         attempt.job.returnvalue = result;
       } catch (thrown) {
         failure = { thrown };
@@ -304,7 +307,8 @@ export abstract class WorkerBase<
         if (!(await attempt.recordThrown(failure.thrown))) this.#session.held.delete(attempt.leaseToken);
       } else if (!attempt.isSuspended) {
         attempt.complete(result);
-        if (attempt.error instanceof TypeError && this.retriesUnserializable) await attempt.recordThrown(attempt.error);
+        if (attempt.error instanceof TypeError && this[internal.retriesUnserializable])
+          await attempt.recordThrown(attempt.error);
       }
       if (this.#forced && attempt.interruption) break;
       now = performance.now();
@@ -325,7 +329,7 @@ export abstract class WorkerBase<
   }
 
   #activate(attempt: Attempt): J {
-    const job = this.toJob(attempt.jobId, attempt.delivery, attempt);
+    const job = this[internal.toJob](attempt.jobId, attempt.delivery, attempt);
     attempt.job = job;
     notify(this, "active", job, "waiting");
     return job;
@@ -336,13 +340,14 @@ export abstract class WorkerBase<
     if (!this.#canReadJobs) return;
     try {
       const deadline = Date.now() + HISTORY_TIMEOUT_MS;
-      const name = this.readsSchedulers && attempt.delivery.scheduler;
+      const name = this[internal.readsSchedulers] && attempt.delivery.scheduler;
       if (name)
         attempt.scheduler = (
-          await this.connection.send("GetScheduler", { name }, deadline).catch(() => undefined)
+          await this[internal.connection].send("GetScheduler", { name }, deadline).catch(() => undefined)
         )?.scheduler;
       if (attempt.delivery.attempt < 2) return;
-      attempt.history = (await this.connection.send("GetJob", { jobId: attempt.jobId }, deadline)).job ?? undefined;
+      attempt.history =
+        (await this[internal.connection].send("GetJob", { jobId: attempt.jobId }, deadline)).job ?? undefined;
     } catch (error) {
       if (error instanceof AnvilError && error.code === status.PERMISSION_DENIED) this.#canReadJobs = false;
     }
@@ -373,11 +378,11 @@ export abstract class WorkerBase<
     if (!job) return;
     if (state === api.JobState.CANCELLED) attempt.interrupt("CANCEL_REQUESTED", "the job was cancelled");
     if (state === api.JobState.CANCELLED || attempt.settlement?.outcome === api.SettleOutcome.RELEASE) {
-      if (attempt.interruption) this.onInterrupted(job, attempt.interruption);
+      if (attempt.interruption) this[internal.onInterrupted](job, attempt.interruption);
       return;
     }
     if (attempt.isSuspended) return;
-    job.recordOutcome(attempt, state);
+    job[internal.recordOutcome](attempt, state);
     if (attempt.error) notify(this, "failed", job, attempt.error, "active");
     else notify(this, "completed", job, job.returnvalue, "active");
   }
@@ -392,7 +397,7 @@ export abstract class WorkerBase<
     for (const id of new Set(stalled.map(({ jobId, customId }) => customId || jobId)))
       notify(this, "stalled", id, "active");
     for (const fields of failures) {
-      const job = this.toJob(fields.jobId, fields);
+      const job = this[internal.toJob](fields.jobId, fields);
       const reason = api.FinishReason[fields.finishReason];
       const error = new AnvilError({
         code: status.ABORTED,
@@ -417,14 +422,22 @@ export abstract class WorkerBase<
   }
 
   #isIdle(): boolean {
-    return this.connection.closed || (!this.#busySlots && this.#session.idle);
+    return this[internal.connection].closed || (!this.#busySlots && this.#session.idle);
   }
 
   #disconnectIfDrained(): void {
     if (!this.#closing || (this.#busySlots && !this.#forced)) return;
     // The compatibility layers use the longest timeout by default, which must not hold up a shutdown.
-    const { timeout } = this.connection.settings;
+    const { timeout } = this[internal.connection].settings;
     this.#closeDeadline ??= Date.now() + (timeout === MAX_TIMEOUT_MS ? DEFAULT_TIMEOUT_MS : timeout);
-    if (this.#session.idle || Date.now() >= this.#closeDeadline) this.connection.close();
+    if (this.#session.idle || Date.now() >= this.#closeDeadline) this[internal.connection].close();
   }
 }
+
+// biome-ignore-start lint/correctness/noUnusedVariables: Merged declarations must have the same parameters.
+export interface WorkerBase<
+  J extends JobBase<Untyped, Untyped, string, Untyped>,
+  Events extends Record<keyof Events, Untyped[]>,
+> extends WorkerAliases {}
+// biome-ignore-end lint/correctness/noUnusedVariables: See above.
+defineAliases(WorkerBase.prototype, WORKER_ALIASES);

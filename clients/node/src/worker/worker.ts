@@ -1,6 +1,7 @@
 import type { Attempt } from "../attempts/attempt";
 import { notify } from "../common/async";
 import type { AnvilError } from "../common/errors";
+import * as internal from "../common/internal";
 import { toBrokerName } from "../common/names";
 import type { Untyped } from "../common/payloads";
 import { callable, checkName, shape, text } from "../common/validation";
@@ -76,7 +77,7 @@ export class Worker<Data = Untyped, Result = Untyped, Name extends string = stri
 
   /** Starts the worker if necessary, and resolves when it has closed. */
   run(): Promise<void> {
-    return this.start();
+    return this[internal.start]();
   }
 
   /**
@@ -87,10 +88,10 @@ export class Worker<Data = Untyped, Result = Untyped, Name extends string = stri
    */
   async getNextJob(token: string, { block = true } = {}): Promise<Job<Data, Result, Name> | undefined> {
     text(token, "token");
-    return this.claim(token, block, CLAIM_WAIT_MS);
+    return this[internal.claim](token, block, CLAIM_WAIT_MS);
   }
 
-  protected toJob(brokerId: string, fields: JobFields, attempt?: Attempt): Job<Data, Result, Name> {
+  protected [internal.toJob](brokerId: string, fields: JobFields, attempt?: Attempt): Job<Data, Result, Name> {
     return new Job(this, brokerId, fields, attempt);
   }
 }
