@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from kubernetes import client, config, watch
 
-from anvilmq_operator.pools import MANAGED_POOL
+from anvilmq.pods.handlers import MANAGED_POOL
 from bench import report
 from tests.e2e.kubernetes import pools, resources
 from tools.cluster import chart, lifecycle, settings

@@ -18,7 +18,7 @@ from kubernetes import client, config
 
 from anvilmq import Anvil
 from anvilmq.handles import Handle
-from anvilmq_operator.pools import MANAGED_POOL
+from anvilmq.pods.handlers import MANAGED_POOL
 from bench import report
 from tests.e2e.kubernetes import pools, resources
 from tests.e2e.kubernetes.waiting import wait_until

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
-from typing import Any, Final
-
-import msgspec
+from collections.abc import Iterable, Mapping
+from typing import Final
 
 from anvilmq._transport import features
-from anvilmq.manifests import convert, specs
+from anvilmq.manifests import convert, definitions, specs
+from anvilmq.manifests.definitions import compact_json, spec_hash
 from anvilmq_operator import model
 from anvilmq_proto.v1 import (
     flow_service_pb2,
@@ -21,31 +18,12 @@ from anvilmq_proto.v1 import (
     types_pb2,
 )
 
-# The CRD's defaults. Always sending `suspend` makes the resource override a value that was set in the broker.
-_SCHEDULER_DEFAULTS: Final = {"timeZone": "Etc/UTC", "suspend": False, "maxCatchUpRuns": 100}
 TYPES: Final[Mapping[str, system_service_pb2.DefinitionType]] = {
     model.JOB_SCHEDULER: system_service_pb2.DEFINITION_TYPE_SCHEDULER,
     model.FLOW_TEMPLATE: system_service_pb2.DEFINITION_TYPE_FLOW_TEMPLATE,
     model.QUEUE: system_service_pb2.DEFINITION_TYPE_QUEUE,
 }
 """Maps a resource kind to its definition type in the broker."""
-
-
-def spec_hash(name: str, spec: Mapping[str, Any]) -> str:
-    """Return the SHA-256 of the name and spec, which the operator uses to detect changes."""
-    try:
-        return hashlib.sha256(compact_json({"name": name, "spec": spec})).hexdigest()
-    except model.Malformed:
-        # Do not raise. The resource must still be cached, so that reconciliation can report the error.
-        return ""
-
-
-def compact_json(value: Any) -> bytes:
-    """Encode a value as canonical JSON, with sorted keys and no whitespace."""
-    try:
-        return msgspec.json.encode(value, order="deterministic")
-    except RecursionError:
-        raise model.Malformed("spec: a value is nested too deeply; flatten it") from None
 
 
 def owner(resource: model.Resource, manager: str) -> types_pb2.Owner:
@@ -64,25 +42,21 @@ def owner(resource: model.Resource, manager: str) -> types_pb2.Owner:
 
 def scheduler_request(resource: model.Resource, manager: str) -> scheduler_service_pb2.UpsertSchedulerRequest:
     """Build the upsert request for a JobScheduler. Raises model.Malformed if the spec is invalid."""
-    spec = model.parse({**_SCHEDULER_DEFAULTS, **resource.spec}, specs.SchedulerSpec)
-    with _as_malformed():
-        scheduler = convert.scheduler(resource.key.name, spec, compact_json)
+    scheduler = definitions.scheduler(resource.key.name, resource.spec)
     scheduler.owner.CopyFrom(owner(resource, manager))
     return scheduler_service_pb2.UpsertSchedulerRequest(scheduler=scheduler, adopt=resource.adopts)
 
 
 def template_request(resource: model.Resource, manager: str) -> flow_template_service_pb2.UpsertFlowTemplateRequest:
     """Build the upsert request for a FlowTemplate. Raises model.Malformed if the spec is invalid."""
-    spec = model.parse(resource.spec, specs.TemplateSpec)
-    with _as_malformed():
-        template = convert.template(resource.key.name, spec, compact_json)
+    template = definitions.template(resource.key.name, resource.spec)
     template.owner.CopyFrom(owner(resource, manager))
     return flow_template_service_pb2.UpsertFlowTemplateRequest(template=template, adopt=resource.adopts)
 
 
 def queue_request(resource: model.Resource, manager: str) -> queue_service_pb2.ApplyQueueRequest:
     """Build the request that applies a Queue. Raises model.Malformed if the spec is invalid."""
-    request = convert.queue(resource.key.name, model.parse(resource.spec, specs.QueueSpec))
+    request = definitions.queue(resource.key.name, resource.spec)
     request.owner.CopyFrom(owner(resource, manager))
     request.adopt = resource.adopts
     return request
@@ -133,11 +107,3 @@ def node_at_fault(nodes: list[specs.Node], paths: Iterable[str]) -> str:
     path = next((path for path in paths if path.startswith("template.root")), None)
     index = convert.node_index(nodes, path) if path else None
     return "" if index is None else nodes[index].name
-
-
-@contextmanager
-def _as_malformed() -> Iterator[None]:
-    try:
-        yield
-    except specs.ManifestError as error:
-        raise model.Malformed(f"spec.{error}") from None

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import Annotated, Any, Final, Literal, TypeVar
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
-from anvilmq.manifests.specs import TemplateRef
+from anvilmq.manifests import resources
 
-GROUP: Final = "anvilmq.io"
-VERSION: Final = "v1alpha1"
-API_VERSION: Final = f"{GROUP}/{VERSION}"
-BROKER: Final = "Broker"
-JOB_SCHEDULER: Final = "JobScheduler"
-FLOW_TEMPLATE: Final = "FlowTemplate"
-FLOW_RUN: Final = "FlowRun"
-QUEUE: Final = "Queue"
-WORKER_POOL: Final = "WorkerPool"
+GROUP: Final = resources.GROUP
+VERSION: Final = resources.VERSION
+API_VERSION: Final = resources.API_VERSION
+BROKER: Final = resources.BROKER
+JOB_SCHEDULER: Final = resources.JOB_SCHEDULER
+FLOW_TEMPLATE: Final = resources.FLOW_TEMPLATE
+FLOW_RUN: Final = resources.FLOW_RUN
+QUEUE: Final = resources.QUEUE
+WORKER_POOL: Final = resources.WORKER_POOL
 PLURALS: Final = {
     BROKER: "brokers",
     JOB_SCHEDULER: "jobschedulers",
@@ -51,7 +51,9 @@ TEST_NOTICE: Final = f"{GROUP}/test-notice"
 RUN_RECORD: Final = f"{GROUP}/run"
 """Annotation that repeats the essentials of a FlowRun's status, because cluster restores drop the status."""
 
-T = TypeVar("T")
+Malformed = resources.Malformed
+RunSpec = resources.RunSpec
+parse = resources.parse
 
 
 class Key(msgspec.Struct, frozen=True, order=True):
@@ -120,18 +122,6 @@ def resource(kind: str, body: Mapping[str, Any]) -> Resource:
         finalizers=tuple(meta.get("finalizers") or ()),
         managers=tuple(entry.get("manager", "") for entry in meta.get("managedFields") or ()),
     )
-
-
-class Malformed(ValueError):
-    """The spec is invalid in a way that the CRD schema should have caught. The message names the field."""
-
-
-def parse(spec: Mapping[str, Any], type: type[T]) -> T:
-    """Convert a spec to the given type. Raises Malformed if it is invalid."""
-    try:
-        return msgspec.convert(spec, type)
-    except msgspec.ValidationError as error:
-        raise Malformed(f"spec: {error}") from None
 
 
 class SecretName(msgspec.Struct, frozen=True):
@@ -409,18 +399,3 @@ def effective(spec: BrokerSpec, defaults: BrokerDefaults, image: str, operator_n
         grace_s=pod.termination_grace_period_seconds or DEFAULT_GRACE_S,
         operator_namespace=operator_namespace,
     )
-
-
-class RunTemplateRef(TemplateRef, frozen=True):
-    """The template of a FlowRun, and the version that it must have."""
-
-    version: str = ""
-
-
-class RunSpec(msgspec.Struct, frozen=True, rename="camel"):
-    """A FlowRun's spec."""
-
-    template_ref: RunTemplateRef
-    params: dict[str, Any] = msgspec.field(default_factory=dict)
-    ttl_seconds_after_finished: int | None = None
-    deletion_policy: str = "Cancel"

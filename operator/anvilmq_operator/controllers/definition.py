@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from anvilmq import errors
+from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import definitions, model
 from anvilmq_operator.clients import observe
 from anvilmq_operator.controllers.context import HANDLERS, Context
@@ -16,7 +17,6 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import definition as plan
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState
-from anvilmq_operator.pools import MANAGED_POOL
 from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1 import (
     system_service_pb2,

@@ -13,6 +13,8 @@ from typing import Final
 
 from anvilmq import errors
 from anvilmq.manifests import inline, pod_references
+from anvilmq.pods import attempt, parts, workspace
+from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq.runner.request import check_url
 from anvilmq_operator import model
 from anvilmq_operator.clients.events import Events
@@ -24,9 +26,9 @@ from anvilmq_operator.controllers.removed_handlers import RemovedHandlers
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import definition, drift, pods
 from anvilmq_operator.plan.verdicts import Verdict
-from anvilmq_operator.pools import MANAGED_POOL, PLACEHOLDER, Handler, Pool
+from anvilmq_operator.pools import PLACEHOLDER
 from anvilmq_operator.reasons import Reason
-from anvilmq_operator.render import Manifest, attempt, pod, workspace
+from anvilmq_operator.render import Manifest
 from anvilmq_operator.render import names as n
 from anvilmq_operator.settings import Settings
 
@@ -252,7 +254,7 @@ class ManagedPools:
         with contextlib.suppress(errors.AnvilError):
             if old and not (await self._brokers.template(namespace, template)).HasField("runs"):
                 return []
-        return [item | {"name": f"{template}{PLACEHOLDER}{pod.fingerprint(needs)}"} for needs, item in old.items()]
+        return [item | {"name": f"{template}{PLACEHOLDER}{parts.fingerprint(needs)}"} for needs, item in old.items()]
 
     def _render(self, namespace: str, handlers: list[Manifest]) -> Manifest:
         labels = self._settings.broker_defaults.common_labels | {n.MANAGED_BY: n.MANAGER}

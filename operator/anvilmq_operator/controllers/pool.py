@@ -8,6 +8,8 @@ from typing import Any, Final
 
 from anvilmq import errors
 from anvilmq.manifests import inline
+from anvilmq.pods import attempt, parts
+from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq.worker import MAX_QUEUES
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import observe
@@ -17,11 +19,10 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import drift, pods, pool_status, view
 from anvilmq_operator.plan.scaling import Demand, Scaler
 from anvilmq_operator.plan.verdicts import Verdict
-from anvilmq_operator.pools import MANAGED_POOL, Handler, Pool, PoolSpec
+from anvilmq_operator.pools import PoolSpec
 from anvilmq_operator.reasons import Condition, Reason
-from anvilmq_operator.render import Manifest, attempt, tokens
+from anvilmq_operator.render import Manifest, tokens
 from anvilmq_operator.render import names as n
-from anvilmq_operator.render import pod as pod_render
 from anvilmq_operator.render import pool as render
 from anvilmq_proto.v1.queue_service_pb2 import GetQueueDemandRequest, GetQueueDemandResponse
 
@@ -308,4 +309,4 @@ def _is_owned(live: Manifest, pool: Pool) -> bool:
 def _fingerprints(manifest: Manifest, live: Manifest) -> tuple[str, str]:
     metadata: dict[str, Any] = live["metadata"]
     version = metadata.get("generation") or metadata["resourceVersion"]
-    return pod_render.fingerprint(manifest), pod_render.fingerprint([metadata["uid"], version, metadata.get("labels")])
+    return parts.fingerprint(manifest), parts.fingerprint([metadata["uid"], version, metadata.get("labels")])

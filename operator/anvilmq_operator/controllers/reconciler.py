@@ -7,6 +7,7 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from anvilmq import errors
+from anvilmq.pods.handlers import MANAGED_POOL, POOL_LABEL
 from anvilmq_operator import model
 from anvilmq_operator.controllers import broker as broker_controller
 from anvilmq_operator.controllers import context, default_broker
@@ -20,7 +21,6 @@ from anvilmq_operator.controllers.resync import Resync
 from anvilmq_operator.controllers.workqueue import Workqueue
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.run import can_be_retried, needs_cancellation
-from anvilmq_operator.pools import MANAGED_POOL, POOL_LABEL
 from anvilmq_operator.render.names import DASHBOARD, NAME
 
 DELETED: Final = "DELETED"

@@ -12,11 +12,12 @@ from typing import Any
 import msgspec
 
 from anvilmq.manifests import workspaces
-from anvilmq_operator import conditions, definitions, model
+from anvilmq.manifests.definitions import spec_hash
+from anvilmq.pods.handlers import MANAGED_POOL
+from anvilmq_operator import conditions, model
 from anvilmq_operator.plan import blockers, definition, run, run_health, verdicts, view
 from anvilmq_operator.plan.definition import Rejection, Stored
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
-from anvilmq_operator.pools import MANAGED_POOL
 from anvilmq_operator.reasons import STALLED, Condition, Reason
 from anvilmq_proto.v1 import flow_service_pb2
 
@@ -273,7 +274,7 @@ def entry_of(resource: model.Resource) -> Entry:
         key=resource.key,
         uid=resource.uid,
         generation=resource.generation,
-        hash=definitions.spec_hash(resource.key.name, resource.spec) if is_definition else "",
+        hash=spec_hash(resource.key.name, resource.spec) if is_definition else "",
         synced=definition.is_applied(resource)
         if is_definition
         else conditions.is_true(resource.status, Condition.READY),

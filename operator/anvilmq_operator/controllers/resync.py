@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq import errors
+from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import model
 from anvilmq_operator.clients import kube, observe, runs
 from anvilmq_operator.controllers import definition as definition_controller
@@ -27,7 +28,6 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import blockers, run, run_health
 from anvilmq_operator.plan.definition import Stored, stored_of
 from anvilmq_operator.plan.view import BrokerState
-from anvilmq_operator.pools import MANAGED_POOL
 from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1 import system_service_pb2
 

@@ -10,7 +10,8 @@ from typing import Any, Final
 
 from anvilmq import errors
 from anvilmq.manifests import inline
-from anvilmq_operator import definitions, model
+from anvilmq.manifests.definitions import spec_hash
+from anvilmq_operator import model
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import definition
@@ -48,8 +49,8 @@ async def adopt(ctx: Context, template: model.Resource, spec_hashes: Collection[
         )
         if old_uid == template.uid or not live or not live["data"]["handlers"][0]["name"].startswith(f"{key.name}/"):
             continue
-        for spec_hash in (one for one in spec_hashes if revision_name(old_uid, one) == metadata["name"]):
-            await _create(ctx, template, revision_name(template.uid, spec_hash), live["revision"], live["data"])
+        for pinned_hash in (one for one in spec_hashes if revision_name(old_uid, one) == metadata["name"]):
+            await _create(ctx, template, revision_name(template.uid, pinned_hash), live["revision"], live["data"])
         await ctx.kube.delete(REVISION, key.namespace, metadata["name"], metadata["uid"])
 
 
@@ -93,7 +94,7 @@ async def _keep_only(ctx: Context, template: model.Resource, spec_hashes: set[st
 
 
 def _current_name(template: model.Resource) -> str:
-    return revision_name(template.uid, definitions.spec_hash(template.key.name, template.spec))
+    return revision_name(template.uid, spec_hash(template.key.name, template.spec))
 
 
 async def _create(ctx: Context, template: model.Resource, name: str, number: int, data: dict[str, Any]) -> None:

@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq import errors
+from anvilmq.pods import attempt
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.clients import observe, runs
 from anvilmq_operator.controllers.context import Context
@@ -18,7 +19,6 @@ from anvilmq_operator.plan import run as plan
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState, TemplateView
 from anvilmq_operator.reasons import Condition, Reason
-from anvilmq_operator.render import attempt
 
 FIRST_WAIT_S: Final = 5.0
 MAX_WAIT_S: Final = 60.0

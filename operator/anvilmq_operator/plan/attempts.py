@@ -3,26 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 import msgspec
 
+from anvilmq.pods.attempt import FAILURE, AttemptId
+from anvilmq.pods.pod_status import Failure, container_state, failure, init_containers, is_finished, main_containers
 from anvilmq_operator import conditions
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.pods import Live
-from anvilmq_operator.render.attempt import FAILURE, RESULT_FILE, RESULT_FROM, AttemptId
 from anvilmq_proto.v1 import types_pb2
-
-_MAX_MESSAGE_BYTES: Final = 4 << 10
-_MAX_POD_MESSAGE_BYTES: Final = 12 << 10
-
-
-class Failure(msgspec.Struct, frozen=True):
-    """Why a Job failed. `detail` is the container's termination message."""
-
-    summary: str
-    detail: str = ""
-    exit_code: int | None = None
 
 
 def is_current(attempt: AttemptId, job: types_pb2.Job) -> bool:
@@ -52,30 +41,6 @@ def is_under_way(job: Live, job_pods: Sequence[Live]) -> bool:
     """Return whether the Job and its pods are starting or running, so that there is nothing to decide yet."""
     is_ending = pods.is_deleting(job) or ending(job) is not None or exceeded_deadline(job)
     return not (is_ending or any(pods.is_deleting(pod) or is_finished(pod) for pod in job_pods))
-
-
-def is_finished(pod: Live) -> bool:
-    """Return whether all of the pod's containers have terminated and will not restart."""
-    return pods.phase(pod) in ("Succeeded", "Failed")
-
-
-def container_state(pod: Live, name: str) -> Live:
-    """Return a container's state, which has one of the keys waiting, running and terminated, or is empty."""
-    status = pod.get("status") or {}
-    statuses = (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ()))
-    state: Live = next((item.get("state") or {} for item in statuses if item["name"] == name), {})
-    return state
-
-
-def init_containers(pod: Live, *, sidecars: bool) -> list[str]:
-    """Return the names of either the native sidecars or the ordinary init containers."""
-    containers = pod["spec"].get("initContainers", ())
-    return [item["name"] for item in containers if (item.get("restartPolicy") == "Always") == sidecars]
-
-
-def main_containers(pod: Live) -> list[str]:
-    """Return the names of the containers that are not init containers."""
-    return [item["name"] for item in pod["spec"]["containers"]]
 
 
 def exceeded_deadline(job: Live) -> bool:
@@ -139,12 +104,6 @@ def has_succeeded(job: Live, pod: Live, now_ms: int) -> bool:
     return pods.phase(pod) == "Succeeded" and not (pods.is_deleting(pod) or any(marks) or is_late)
 
 
-def message_limit(pod: Live) -> int:
-    """Return the size at which the kubelet silently truncates the termination messages of a pod."""
-    count = sum(len(pod["spec"].get(kind, ())) for kind in ("containers", "initContainers", "ephemeralContainers"))
-    return min(_MAX_MESSAGE_BYTES, _MAX_POD_MESSAGE_BYTES // count)
-
-
 def failure_record(pod: Live) -> str:
     """Return the value of the FAILURE annotation for a pod that failed by itself, or an empty string."""
     has_failed = pods.phase(pod) == "Failed" and not disruption({}, [pod])
@@ -157,32 +116,6 @@ def recorded_failure(job: Live) -> Failure | None:
         return msgspec.json.decode(job.get("metadata", {}).get("annotations", {}).get(FAILURE, ""), type=Failure)
     except msgspec.DecodeError:
         return None
-
-
-def failure(job_pods: Sequence[Live]) -> Failure:
-    """Explain why a Job failed."""
-    for pod in reversed(job_pods):
-        if pods.phase(pod) != "Failed":
-            continue
-        subject, status = f"pod {pod['metadata']['name']}", pod["status"]
-        # The kubelet gives a reason of its own when it stops or rejects a pod, for example for using too much disk.
-        if status.get("reason"):
-            return Failure(f"{subject} failed: {status['reason']}", status.get("message", ""))
-        for name in (*init_containers(pod, sidecars=False), *main_containers(pod)):
-            ended = container_state(pod, name).get("terminated") or {}
-            if ended.get("exitCode"):
-                summary = f"container {name} of {subject} {pods.describe_exit(ended)}"
-                # The runtime writes the message of a container that could not start.
-                has_fields = ended.get("reason", "Error") in ("Error", "OOMKilled") and _writes_fields(pod, name)
-                return Failure(summary, "" if has_fields else ended.get("message", ""), ended["exitCode"])
-    return Failure("the pod failed without an exit code")
-
-
-def _writes_fields(pod: Live, name: str) -> bool:
-    """Return whether a container's termination message holds the fields of a result, and so explains no failure."""
-    variables = (item for one in pod["spec"]["containers"] if one["name"] == name for item in one.get("env", ()))
-    is_fields = pod["metadata"].get("labels", {}).get(RESULT_FROM) == "Fields"
-    return is_fields and any(variable["name"] == RESULT_FILE for variable in variables)
 
 
 def disruption(job: Live, job_pods: Sequence[Live]) -> str:

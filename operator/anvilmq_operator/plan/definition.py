@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq.manifests import inline, pod_references
+from anvilmq.manifests.definitions import spec_hash
 from anvilmq.manifests.specs import TemplateSpec
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.conditions import DesiredCondition
@@ -149,7 +150,7 @@ def is_applied(resource: model.Resource) -> bool:
     """Return whether the status shows that the broker has stored the current generation."""
     ready = conditions.find(resource.status, Condition.READY)
     return (
-        resource.status.get("appliedHash") == definitions.spec_hash(resource.key.name, resource.spec)
+        resource.status.get("appliedHash") == spec_hash(resource.key.name, resource.spec)
         and ready.get("observedGeneration") == resource.generation
         and ready.get("reason") in (Reason.APPLIED, Reason.COMPLETED)
     )

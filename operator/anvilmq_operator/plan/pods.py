@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from anvilmq.pods import pod_status
 from anvilmq_operator import conditions
 from anvilmq_operator.reasons import Reason
 
@@ -31,7 +32,9 @@ RESTORE_HOLD_UNSUPPORTED: Final = (
 )
 _KILL_MARGIN_MS: Final = 60_000
 
-Live = Mapping[str, Any]
+Live = pod_status.Live
+phase = pod_status.phase
+describe_exit = pod_status.describe_exit
 
 
 def ready_replicas(workload: Live | None) -> int:
@@ -42,11 +45,6 @@ def ready_replicas(workload: Live | None) -> int:
 def is_deleting(live: Live) -> bool:
     """Return whether the object is being deleted."""
     return "deletionTimestamp" in live["metadata"]
-
-
-def phase(pod: Live) -> str:
-    """Return the pod's phase."""
-    return str((pod.get("status") or {}).get("phase", "Pending"))
 
 
 def addresses(pods: Iterable[Live], port: int) -> list[str]:
@@ -169,14 +167,6 @@ def waiting_reason(pod: Live | None) -> str:
         if item.get("type") == "PodScheduled" and item.get("status") == "False":
             return ": ".join(part for part in (item.get("reason"), item.get("message")) if part)
     return ""
-
-
-def describe_exit(terminated: Live) -> str:
-    """Complete the sentence "The container ..." from its terminated state."""
-    reason, code = terminated.get("reason", "Error"), terminated["exitCode"]
-    if reason == "OOMKilled":
-        return "was OOMKilled; raise its memory limit"
-    return f"exited with code {code}" if reason == "Error" else f"failed with {reason} (exit code {code})"
 
 
 def without_subject(message: str) -> str:

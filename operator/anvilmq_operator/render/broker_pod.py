@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from anvilmq.pods import parts
 from anvilmq_operator import model
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import backup, pod
@@ -38,7 +39,7 @@ def template(names: n.Names, broker: EffectiveBroker, *extra_secrets: dict[str, 
         broker,
         "broker",
         mounts,
-        env=[*pod.env(settings(names, broker)), *backup.credentials(broker.spec.backup)],
+        env=[*parts.env(settings(names, broker)), *backup.credentials(broker.spec.backup)],
         ports=[
             {"name": "grpc", "containerPort": n.GRPC_PORT, "protocol": "TCP"},
             {"name": "http", "containerPort": n.HTTP_PORT, "protocol": "TCP"},
@@ -52,7 +53,7 @@ def template(names: n.Names, broker: EffectiveBroker, *extra_secrets: dict[str, 
     metadata = pod.metadata(broker, "broker")
     if annotations := broker.spec.service_account.annotations:
         # Webhooks read these annotations only when a pod is created.
-        pod.annotate(metadata, f"{model.GROUP}/service-account-hash", pod.fingerprint(annotations))
+        pod.annotate(metadata, f"{model.GROUP}/service-account-hash", parts.fingerprint(annotations))
     return {"metadata": metadata, "spec": pod.spec(broker, container, volumes)}
 
 

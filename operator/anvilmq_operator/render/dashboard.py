@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from anvilmq.pods import parts
 from anvilmq_operator import model
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import names as n
@@ -55,7 +56,7 @@ def _template(names: n.Names, broker: EffectiveBroker, ca: str | None) -> dict[s
         volumes.append(pod.secret_volume("ca", n.BINDING, "ca.crt"))
         settings["ANVILMQ_CA_FILE"] = f"{pod.secret_path('ca')}/ca.crt"
         # Replace the pod when the CA changes, because open channels do not reload it.
-        pod.annotate(metadata, _CA_HASH, pod.fingerprint(ca))
+        pod.annotate(metadata, _CA_HASH, parts.fingerprint(ca))
     if broker.spec.backup and broker.spec.backup.s3:
         # The dashboard shares the broker's ServiceAccount, but must not get its credentials for the backups.
         pod.annotate(metadata, "eks.amazonaws.com/skip-containers", _COMPONENT)
@@ -71,7 +72,7 @@ def _template(names: n.Names, broker: EffectiveBroker, ca: str | None) -> dict[s
         pod.secret_mounts(volumes),
         command=["anvilmq", "dashboard"],
         args=["--host=::", f"--port={n.DASHBOARD_PORT}", *(f"--allowed-host={host}" for host in hosts)],
-        env=pod.env(settings),
+        env=parts.env(settings),
         ports=[{"name": "http", "containerPort": n.DASHBOARD_PORT, "protocol": "TCP"}],
         readinessProbe=pod.probe("/healthz", period=5, failures=3),
         livenessProbe=pod.probe("/healthz", period=10, failures=12),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from anvilmq.pods import parts
 from anvilmq_operator import model
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import broker_pod, pod, postgres, tokens
@@ -90,7 +91,7 @@ def _replica_env(generation: int) -> list[dict[str, Any]]:
     values = {name: f"{pod.secret_path('link')}/{file}" for name, file in _LINK_FILES.items()}
     values |= {"ANVILMQ_LINK_ADDRESS": f"[::]:{n.LINK_PORT}", GENERATION: str(generation)}
     fields = [{"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}} for name, path in _POD_FIELDS.items()]
-    return [*pod.env(values), *fields]
+    return [*parts.env(values), *fields]
 
 
 def _disruption_budget(names: n.Names) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from anvilmq.pods import parts
 from anvilmq_operator import model
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import broker_pod, pod, postgres
@@ -31,12 +32,12 @@ def migration_pod(names: n.Names, broker: EffectiveBroker, *, check: bool) -> di
         volumes.append({"name": "data", "persistentVolumeClaim": {"claimName": n.CLAIM}})
         mounts.append(broker_pod.DATA_MOUNT)
     settings = broker_pod.settings(names, broker) | {"ANVILMQ_LOG_FORMAT": "json", "ANVILMQ_LOG_LEVEL": "info"}
-    container = pod.container(broker, CONTAINER, mounts, args=args, env=[*pod.env(settings), *postgres.env(database)])
+    container = pod.container(broker, CONTAINER, mounts, args=args, env=[*parts.env(settings), *postgres.env(database)])
     # Each restart reads the Secret again, so a corrected password takes effect by itself.
     spec = pod.auxiliary_spec(broker, container, volumes) | {
         "restartPolicy": "OnFailure",
         "terminationGracePeriodSeconds": 5,
     }
     metadata = pod.metadata(broker, "migration")
-    metadata.setdefault("annotations", {})[REVISION] = pod.fingerprint(spec)
+    metadata.setdefault("annotations", {})[REVISION] = parts.fingerprint(spec)
     return {"apiVersion": "v1", "kind": "Pod", "metadata": names.metadata(n.MIGRATION, **metadata), "spec": spec}

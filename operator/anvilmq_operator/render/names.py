@@ -78,8 +78,3 @@ class Names(msgspec.Struct, frozen=True):
             "controller": True,
             "blockOwnerDeletion": True,
         }
-
-
-def pool_owner(name: str, uid: str) -> dict[str, Any]:
-    """Build an owner reference to a WorkerPool."""
-    return {"apiVersion": model.API_VERSION, "kind": model.WORKER_POOL, "name": name, "uid": uid, "controller": True}

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-import json
 from typing import Any, Final
 
 from anvilmq_operator.model import EffectiveBroker
@@ -104,12 +102,6 @@ def annotate(metadata: dict[str, Any], name: str, value: str) -> None:
     metadata.setdefault("annotations", {}).setdefault(name, value)
 
 
-def fingerprint(value: object) -> str:
-    """Return a short hash for an annotation that replaces the pod when the value changes."""
-    text = value if isinstance(value, str) else json.dumps(value, sort_keys=True)
-    return hashlib.sha256(text.encode()).hexdigest()[:16]
-
-
 def probe(path: str, *, period: int, failures: int) -> dict[str, Any]:
     """Render a probe on the port named http."""
     return {
@@ -120,21 +112,10 @@ def probe(path: str, *, period: int, failures: int) -> dict[str, Any]:
     }
 
 
-def env(values: dict[str, str]) -> list[dict[str, Any]]:
-    """Render environment variables."""
-    return [{"name": name, "value": value} for name, value in values.items()]
-
-
 def secret_volume(name: str, secret: str, *keys: str) -> dict[str, Any]:
     """Render a volume that exposes only the given keys of a Secret."""
     items = [{"key": key, "path": key} for key in keys]
     return {"name": name, "secret": {"secretName": secret, "items": items, "defaultMode": 0o440}}
-
-
-def annotation_volume(name: str, annotation: str, file: str) -> dict[str, Any]:
-    """Render a volume that exposes one of the pod's annotations as a file."""
-    item = {"path": file, "fieldRef": {"apiVersion": "v1", "fieldPath": f"metadata.annotations['{annotation}']"}}
-    return {"name": name, "downwardAPI": {"items": [item]}}
 
 
 def secret_path(name: str) -> str:

@@ -7,8 +7,10 @@ from typing import Any, Final
 
 import msgspec
 
+from anvilmq.pods import parts
+from anvilmq.pods.handlers import POOL_LABEL, Pool, pool_owner
 from anvilmq_operator import model
-from anvilmq_operator.pools import POOL_LABEL, Pool, PoolSpec, RunnerConfig
+from anvilmq_operator.pools import PoolSpec, RunnerConfig
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import pod
 
@@ -99,7 +101,7 @@ def deployment(pool: Pool, spec: PoolSpec, environment: Environment, replicas: i
         pod.leave_lost_nodes(template["spec"])
     template["metadata"]["annotations"] = {
         **template["metadata"].get("annotations", {}),
-        _TEMPLATE_HASH: pod.fingerprint(template),
+        _TEMPLATE_HASH: parts.fingerprint(template),
     }
     if spec.needs_account and template["spec"]["serviceAccountName"] != object_name(pool.name):
         raise model.Malformed(
@@ -129,7 +131,7 @@ def _metadata(pool: Pool, environment: Environment) -> dict[str, Any]:
         "name": object_name(pool.name),
         "namespace": pool.namespace,
         "labels": _labels(pool, environment),
-        "ownerReferences": [n.pool_owner(pool.name, pool.uid)],
+        "ownerReferences": [pool_owner(pool.name, pool.uid)],
     }
 
 
@@ -155,7 +157,7 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
         volumes.append(_secret_volume("ca", n.BINDING, "ca.crt"))
         variables["ANVILMQ_CA_FILE"] = f"{pod.secret_path('anvilmq-ca')}/ca.crt"
         # Replace the pods when the CA changes, because open channels do not reload it.
-        pod.annotate(metadata, _CA_HASH, pod.fingerprint(environment.ca))
+        pod.annotate(metadata, _CA_HASH, parts.fingerprint(environment.ca))
     pull_secrets = spec.image_pull_secrets
     if spec.handlers:
         pod.annotate(metadata, _CONFIG, _runner_config(pool, spec))
@@ -164,7 +166,7 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
     container = {
         "name": CONTAINER,
         **(_runner(spec, environment) if spec.handlers else _worker(pool, spec)),
-        "env": _overlay(pod.env(variables), list(spec.env)),
+        "env": _overlay(parts.env(variables), list(spec.env)),
         "volumeMounts": pod.secret_mounts(volumes),
         "securityContext": pod.container_security(read_only=bool(spec.handlers)),
         "terminationMessagePolicy": "FallbackToLogsOnError",
@@ -247,13 +249,13 @@ def _runner_volumes(spec: PoolSpec) -> list[dict[str, Any]]:
     # One resource's missing Secret must not stop the runner that the others share.
     optional = {"optional": True} if any(item.owner for item in spec.handlers) else {}
     return [
-        pod.annotation_volume("runner", _CONFIG, "config"),
+        parts.annotation_volume("runner", _CONFIG, "config"),
         *({"name": _headers_volume(name), "secret": {"secretName": name, **optional}} for name in sorted(secrets)),
     ]
 
 
 def _headers_volume(secret: str) -> str:
-    return f"headers-{pod.fingerprint(secret)}"
+    return f"headers-{parts.fingerprint(secret)}"
 
 
 def _secret_volume(name: str, secret: str, key: str) -> dict[str, Any]:

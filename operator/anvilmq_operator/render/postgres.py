@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from anvilmq.pods import parts
 from anvilmq_operator.model import Postgres
 from anvilmq_operator.render import pod
 
@@ -22,7 +23,7 @@ def env(postgres: Postgres) -> list[dict[str, Any]]:
     if postgres.ca_secret_ref:
         values["ANVILMQ_POSTGRES_CA_FILE"] = f"{pod.secret_path(CA_VOLUME)}/ca.crt"
     url = {"secretKeyRef": {"name": postgres.secret_ref.name, "key": postgres.key}}
-    return [*pod.env(values), {"name": "ANVILMQ_POSTGRES_URL", "valueFrom": url}]
+    return [*parts.env(values), {"name": "ANVILMQ_POSTGRES_URL", "valueFrom": url}]
 
 
 def volumes(postgres: Postgres) -> list[dict[str, Any]]:

@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from anvilmq.manifests.inline import WORKSPACE_VOLUME
 from anvilmq.manifests.specs import Workspace
+from anvilmq.pods.attempt import STORE_ID
+from anvilmq.pods.workspace import SCOPE, name
 from anvilmq_operator import model
-from anvilmq_operator.render.attempt import STORE_ID
 
-SCOPE: Final = f"{model.GROUP}/workspace"
-"""Label with the job ID of the flow or private node, on its claim, the claim's owner, and the Jobs and pods that mount the claim."""
 CLAIM_UID: Final = f"{model.GROUP}/workspace-uid"
-"""Label of the same Jobs. On the owner, it means that no completed step has used another claim."""
+"""Label of the Jobs that mount the claim. On the owner, it means that no completed step has used another claim."""
 KEEP_FAILED: Final = f"{model.GROUP}/keep-failed-seconds"
 MISSING_SINCE: Final = f"{model.GROUP}/missing-since"
 """Label of the owner with the time, in Unix milliseconds, since when the broker has had other data without the flow."""
@@ -21,14 +19,8 @@ KEPT: Final = f"{model.GROUP}/kept"
 """Label of the owner, which is "true" while only keepFailedSeconds keeps the claim."""
 FIRST_USER: Final = f"{model.GROUP}/first-user"
 """Label of the owner with the job ID of the outermost node that asked for the claim, until another one shares it."""
-SHARED: Final = "ReadWriteMany"
 
 _NOT_COPIED: Final = (f"{model.GROUP}/", "kueue.x-k8s.io/")
-
-
-def name(scope_id: str) -> str:
-    """Return the name of a claim and of its owner."""
-    return f"{WORKSPACE_VOLUME}-{scope_id.lower()}"
 
 
 def owner(job: Mapping[str, Any], scope_id: str, workspace: Workspace, template: Mapping[str, Any]) -> dict[str, Any]:
@@ -56,29 +48,6 @@ def claim(scope_id: str, workspace: Workspace, live_owner: Mapping[str, Any]) ->
     labels = {key: value for key, value in live_owner["metadata"]["labels"].items() if key not in (CLAIM_UID, KEPT)}
     metadata = _metadata(scope_id, labels, live_owner)
     return {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}
-
-
-def mount(pod: Mapping[str, Any], scope_id: str, path: str, *, is_shared: bool) -> None:
-    """Mount the claim in each container of a rendered pod. Raises Malformed."""
-    spec = pod["spec"]
-    spec["volumes"].append({"name": WORKSPACE_VOLUME, "persistentVolumeClaim": {"claimName": name(scope_id)}})
-    for container in (*(spec.get("initContainers") or ()), *spec["containers"]):
-        # The container's own mount at this path can select a directory with subPathExpr.
-        default = {"name": WORKSPACE_VOLUME, "mountPath": path}
-        if not any(default.items() <= own.items() for own in container["volumeMounts"]):
-            container["volumeMounts"].append(default)
-    pod["metadata"]["labels"][SCOPE] = scope_id
-    if is_shared:
-        return
-    required, affinity = "requiredDuringSchedulingIgnoredDuringExecution", spec.get("affinity") or {}
-    # The scheduler waives affinity for the first pod only if that pod matches every term itself.
-    if (pod_affinity := affinity.get("podAffinity") or {}).get(required):
-        raise model.Malformed(
-            "a required podAffinity cannot be combined with a ReadWriteOnce workspace, whose pods must share a node; "
-            f"make it preferred, or set workspace.accessMode to {SHARED}"
-        )
-    term = {"labelSelector": {"matchLabels": {SCOPE: scope_id}}, "topologyKey": "kubernetes.io/hostname"}
-    spec["affinity"] = affinity | {"podAffinity": pod_affinity | {required: [term]}}
 
 
 def _metadata(scope_id: str, labels: Mapping[str, str], parent: Mapping[str, Any]) -> dict[str, Any]:

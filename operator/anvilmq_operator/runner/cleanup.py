@@ -12,15 +12,16 @@ from typing import Any, Final
 import structlog
 
 from anvilmq import Anvil, errors
+from anvilmq.pods import attempt as render
+from anvilmq.pods import pod_status
+from anvilmq.pods.attempt import AttemptId
+from anvilmq.pods.handlers import MANAGED_POOL, POOL_LABEL
 from anvilmq_operator import model
 from anvilmq_operator.clients.events import Events
 from anvilmq_operator.clock import SystemClock
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import attempts, pods
 from anvilmq_operator.plan.pods import Live
-from anvilmq_operator.pools import MANAGED_POOL, POOL_LABEL
-from anvilmq_operator.render import attempt as render
-from anvilmq_operator.render.attempt import AttemptId
 from anvilmq_operator.runner.cluster import Cluster, wait_for
 from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, system_service_pb2, types_pb2
 
@@ -159,7 +160,7 @@ class Cleaner:
             if any([await self._stop(job, is_replaced=is_replaced) for job in running]):
                 # The Job controller may have been creating a pod.
                 await asyncio.sleep(_SETTLE_S)
-            unfinished = [pod for pod in await self._cluster.pods(selector) if not attempts.is_finished(pod)]
+            unfinished = [pod for pod in await self._cluster.pods(selector) if not pod_status.is_finished(pod)]
             found += [
                 pod
                 for pod in unfinished

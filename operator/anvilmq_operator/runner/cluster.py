@@ -13,14 +13,14 @@ import aiohttp
 import structlog
 
 from anvilmq import errors
+from anvilmq.pods import attempt
+from anvilmq.pods.handlers import MANAGED_POOL, POOL_LABEL, HandlerOwner, Pool
 from anvilmq_operator import model
 from anvilmq_operator.clients import credentials, observe
 from anvilmq_operator.clients.kube import BULK_LANE, Kube
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import attempts
 from anvilmq_operator.plan.pods import Live
-from anvilmq_operator.pools import MANAGED_POOL, POOL_LABEL, HandlerOwner, Pool
-from anvilmq_operator.render import attempt
 from anvilmq_operator.runner.shared_reads import SharedReads
 from anvilmq_operator.settings import Access
 

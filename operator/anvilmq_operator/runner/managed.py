@@ -11,12 +11,12 @@ from anvilmq import Anvil
 from anvilmq.context import Job
 from anvilmq.jobs import JobDef
 from anvilmq.outcomes import Release
+from anvilmq.pods.handlers import Handler
+from anvilmq.pods.notes import Notes
 from anvilmq.runner.shares import SharedWorker
 from anvilmq_operator import model
-from anvilmq_operator.pools import Handler
 from anvilmq_operator.runner import revisions, senders
 from anvilmq_operator.runner.cluster import patiently, wait_for
-from anvilmq_operator.runner.notes import Notes
 from anvilmq_operator.runner.pod_runner import PodRunner
 
 RECHECK_S: Final = 60.0

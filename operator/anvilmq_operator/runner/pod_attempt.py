@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -13,22 +12,21 @@ from msgspec.structs import replace
 
 from anvilmq import Anvil, errors
 from anvilmq.context import Job
-from anvilmq.manifests import pod_references
 from anvilmq.outcomes import HandlerFailed, HandlerRemoved
-from anvilmq.runner import details
+from anvilmq.pods import attempt as render
+from anvilmq.pods import delivery, lineage, pod_status
+from anvilmq.pods.deadline import Deadline, pod_ran_out_of_time
+from anvilmq.pods.handlers import Handler
+from anvilmq.pods.notes import Notes
 from anvilmq.runner.output import with_detail
-from anvilmq_common.jobs import backoff_ms
 from anvilmq_operator import model
 from anvilmq_operator.clock import SystemClock
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import attempts, pods
 from anvilmq_operator.plan.pods import Live
-from anvilmq_operator.pools import Handler
-from anvilmq_operator.render import attempt as render
-from anvilmq_operator.runner import cluster, lineage, pod_results
+from anvilmq_operator.runner import cluster, pod_results
 from anvilmq_operator.runner.cleanup import Cleaner
 from anvilmq_operator.runner.cluster import Cluster, patiently, wait_for
-from anvilmq_operator.runner.notes import Notes
 from anvilmq_operator.runner.pod_logs import PodLog
 from anvilmq_operator.runner.watches import JobView, Watches
 from anvilmq_operator.runner.workspaces import NotReady, StepWorkspace
@@ -77,7 +75,7 @@ class PodAttempt:
         self._log: PodLog | None = None
         self._copies: list[asyncio.Task[None]] = []
         self._starting_since: float | None = None
-        self._deadline_s: float | None = None
+        self._deadline = Deadline(handler.active_deadline_seconds, job, self._notes, _CLOCK.wall_ms)
         self._timeout = asyncio.timeout(None)
         # Until the attempt has to wait for something, it accepts any shared read that started after its delivery.
         self._since: float | None = time.monotonic()
@@ -91,7 +89,7 @@ class PodAttempt:
             )
             if flow_id := job.flow_id:
                 self._lineage = await self._patiently(
-                    lambda: lineage.fetch(self._app, shared, flow_id, job.id, self._since)
+                    lambda: lineage.fetch(self._app, shared.read, flow_id, job.id, self._since)
                 )
             # This also proves that the token can read jobs, without which no pod would ever be cleaned up.
             stored = (
@@ -126,46 +124,28 @@ class PodAttempt:
             raise HandlerRemoved(f"FlowTemplate {owner.name} was deleted: {error.reason}", permanent=True) from None
 
     async def _run_until_deadline(self, stored: types_pb2.Job, payload: bytes) -> object:
-        progress, limit_s = self._notes.progress, self._handler.active_deadline_seconds
-        if limit_s is None:
+        if self._deadline.limit_s is None:
             return await self._run_jobs(stored, payload)
-        if progress.starts_before_retry != stored.starts_before_retry:
-            progress.started_at_ms, progress.starts_before_retry = 0, stored.starts_before_retry
-        exceeded = f"the job exceeded its deadline of {limit_s} seconds"
         try:
             async with self._timeout:
-                if progress.started_at_ms:
-                    self._start_deadline()
+                self._deadline.resume(stored)
+                self._schedule_timeout()
                 return await self._run_jobs(stored, payload)
         except TimeoutError:
-            raise HandlerFailed(with_detail(exceeded, self._notes.cause), permanent=True) from None
+            raise self._deadline.exceeded(self._notes.cause) from None
         except HandlerFailed as error:
-            if error.permanent or self._deadline_s is None or _now_s() + 2 + await self._backoff_s() < self._deadline_s:
+            if not self._deadline.can_prevent_retry(error):
                 raise
-            # Kubernetes counts in whole seconds, so it can stop the Job slightly early.
-            is_over = _now_s() + 2 >= self._deadline_s
-            summary = exceeded if is_over else f"no retry fits into the deadline of {limit_s} seconds"
-            raise HandlerFailed(with_detail(summary, error.reason), permanent=True) from None
+            full = await self._patiently(lambda: self._cleaner.fetch(self._job.id, types_pb2.JOB_VIEW_FULL))
+            raise self._deadline.final_error(error, full.policy.backoff) from None
 
-    def _start_deadline(self) -> None:
-        """Count from the creation of the first Job, so that waiting for a quota uses none of the time."""
-        progress, limit_s = self._notes.progress, self._handler.active_deadline_seconds
-        if limit_s is None or self._deadline_s is not None:
+    def _schedule_timeout(self) -> None:
+        """Interrupt the attempt shortly after its deadline, once that has been started."""
+        if self._deadline.at_s is None or self._timeout.when() is not None:
             return
-        progress.started_at_ms = progress.started_at_ms or _CLOCK.wall_ms()
-        self._notes.save()
-        self._deadline_s = progress.started_at_ms / 1_000 + limit_s
         # The margin lets a runner that was down collect the result of a pod that finished in time.
-        left_s = max(self._deadline_s - _now_s(), 0) + _DEADLINE_MARGIN_S
+        left_s = max(self._deadline.at_s - _now_s(), 0) + _DEADLINE_MARGIN_S
         self._timeout.reschedule(asyncio.get_running_loop().time() + left_s)
-
-    async def _backoff_s(self) -> float:
-        """Return the shortest delay that the broker can put before the next attempt."""
-        stored = await self._patiently(lambda: self._cleaner.fetch(self._job.id, types_pb2.JOB_VIEW_FULL))
-        backoff = stored.policy.backoff
-        is_exponential = backoff.kind != types_pb2.BACKOFF_KIND_FIXED
-        delay_ms = backoff_ms(backoff.delay_ms, backoff.max_delay_ms, self._job.attempt, is_exponential=is_exponential)
-        return 0 if self._job.is_last else delay_ms * (1 - backoff.jitter) / 1_000
 
     async def _run_jobs(self, stored: types_pb2.Job, payload: bytes) -> object:
         attempt = render.AttemptId(self._job.id, self._job.attempt, stored.starts_before_retry)
@@ -183,7 +163,8 @@ class PodAttempt:
                     else:
                         view.doubt()
                     self._since = None
-                    self._start_deadline()
+                    self._deadline.start()
+                    self._schedule_timeout()
                     if replacement:
                         await self._delete_disrupted(attempt, name)
                     return await self._follow(name, view)
@@ -263,7 +244,7 @@ class PodAttempt:
                 reason = "CleanupDeferred" if is_cleanup and will_end else "PodTerminating"
                 self._notes.block(reason, f"waiting for {subject} to terminate")
                 return True
-            if not attempts.is_finished(pod):
+            if not pod_status.is_finished(pod):
                 self._notes.warn(f"{subject} did not terminate in time, so it is considered lost")
         return False
 
@@ -307,42 +288,18 @@ class PodAttempt:
                 )
 
     def _render(self, attempt: render.AttemptId, replacement: int, payload: bytes) -> Live:
-        job = self._job
-        limit_s = self._handler.active_deadline_seconds
-        deadline_s = self._deadline_s or (limit_s and _now_s() + limit_s)
-        limits_s = [limit for limit in (deadline_s, job.deadline and job.deadline.timestamp()) if limit]
-        if self._deadline_s is not None and self._deadline_s <= _now_s():
-            raise HandlerFailed("no time is left for another pod")
-        # The key of a loop's item is only its index, whereas a template's handler is named after its step.
-        step = job.name.partition("/")[2] if self._handler.owner else job.node_key
-        as_text = render.unreplaced(self._handler, payload)
-        if as_text and job.headers.get(pod_references.TEXT_HEADER) not in (None, pod_references.digest(as_text)):
-            problem = f"the step was edited, and this run has no value for {', '.join(as_text)}"
-            raise HandlerFailed(f"{problem}; start a new run", permanent=True)
-        for reference in as_text:
-            self._notes.warn(
-                f"{reference} stays as text, because this run has no value for it; "
-                "check the FlowTemplate's status.warnings, and start a new run"
-            )
-        try:
-            return render.job(
-                self._cluster.pool,
-                self._handler,
-                attempt,
-                labels=self._relations()
-                | self._store_labels
-                | render.slot_labels(job.headers)
-                | lineage.graph_labels(self._lineage)
-                | render.readable_labels(job.name, job.queue, job.scheduler, job.flow_id or "", step or ""),
-                variables=details.variables(job),
-                payload=payload,
-                timeout_s=max(1, math.ceil(min(limits_s) - _now_s())) if limits_s else None,
-                replacement=replacement,
-            )
-        except render.PayloadUnusable as error:
-            raise HandlerFailed(str(error), permanent=True) from None
-        except model.Malformed as error:
-            raise HandlerFailed(f"the handler's pod template is invalid: {error}") from None
+        return delivery.render(
+            self._cluster.pool,
+            self._handler,
+            self._job,
+            payload,
+            attempt_id=attempt,
+            nodes=self._lineage,
+            notes=self._notes,
+            timeout_s=self._deadline.pod_timeout_s(),
+            store_labels=self._store_labels,
+            replacement=replacement,
+        )
 
     async def _follow(self, name: str, view: JobView) -> object:
         disruption = ""
@@ -360,13 +317,13 @@ class PodAttempt:
             if job_pods and not (disruption or attempts.recorded_failure(live)):
                 await self._unless_denied(partial(self._cleaner.record_failure, job_pods[-1]))
             if attempts.exceeded_deadline(live):
-                raise HandlerFailed(with_detail("the pod ran out of time", self._notes.cause))
+                raise pod_ran_out_of_time(self._notes.cause)
             # A Job from version 0.2 replaces a disrupted pod by itself.
             if "podFailurePolicy" not in live["spec"]:
                 disruption = disruption or attempts.disruption(live, job_pods)
             if disruption:
                 if not self._must_wait_for(job_pods):
-                    await self._drain_log(0 if job_pods and not attempts.is_finished(job_pods[-1]) else _LOG_DRAIN_S)
+                    await self._drain_log(0 if job_pods and not pod_status.is_finished(job_pods[-1]) else _LOG_DRAIN_S)
                     raise _Disrupted(disruption)
                 await wait_for(view.changed, STARTING_RECHECK_S)
             elif (condition := attempts.ending(live)) is not None:
@@ -420,7 +377,7 @@ class PodAttempt:
 
     def _check_running(self, live: Live, pod: Live) -> None:
         self._starting_since = None
-        if problem := attempts.running_problem(pod, attempts.main_containers(live["spec"]["template"])[0]):
+        if problem := attempts.running_problem(pod, pod_status.main_containers(live["spec"]["template"])[0]):
             self._notes.block(*problem)
         else:
             self._notes.unblock()
@@ -465,14 +422,12 @@ class PodAttempt:
             await self._drain_log(_LOG_DRAIN_S)
             return result
         await self._drain_log(_LOG_DRAIN_S)
-        failure = attempts.recorded_failure(live) or attempts.failure(job_pods)
-        detail = failure.detail or (self._log.writer.last_line if self._log and failure.exit_code else "")
-        permanent = failure.exit_code in self._handler.permanent_exit_codes
-        raise HandlerFailed(with_detail(failure.summary, detail), permanent=permanent)
+        failure = attempts.recorded_failure(live) or pod_status.failure(job_pods)
+        raise failure.as_error(self._handler, self._log.writer.last_line if self._log else "")
 
     def _log_max_wait_s(self) -> float:
         """Stop waiting for a log before a time limit would fail an attempt whose pod has succeeded."""
-        deadlines_s = (self._deadline_s, self._job.deadline and self._job.deadline.timestamp())
+        deadlines_s = (self._deadline.at_s, self._job.deadline and self._job.deadline.timestamp())
         margin_s = _DEADLINE_MARGIN_S + pod_results.LOG_TRIES * cluster.RETRY_S
         return min([pod_results.LOG_OUTAGE_S, *(end - _now_s() - margin_s for end in deadlines_s if end)])
 

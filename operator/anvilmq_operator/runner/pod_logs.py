@@ -9,11 +9,11 @@ from typing import Any, Final
 import aiohttp
 
 from anvilmq.context import MAX_LINE_BYTES, Job
+from anvilmq.pods import pod_status
+from anvilmq.pods.notes import Notes
 from anvilmq.runner.output import LineSplitter, LogWriter
-from anvilmq_operator.plan import attempts
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner.cluster import RETRY_S, Cluster
-from anvilmq_operator.runner.notes import Notes
 
 LINE: Final = re.compile(rb"(\d{4}-[\d-]+T[\d:]+\.\d{9}(?:Z|[+-][\d:]+)) (.*)", re.DOTALL)
 """The kubelet's timestamps have a fixed width, so they can be compared as text."""
@@ -49,7 +49,7 @@ class PodLog:
     def update(self, pod: Live | None) -> None:
         """Record the pod's latest state. None means that it has been deleted or replaced."""
         self._pod = pod or self._pod
-        self._is_over = pod is None or attempts.is_finished(pod)
+        self._is_over = pod is None or pod_status.is_finished(pod)
         self._updated.set()
         self._updated = asyncio.Event()
 
@@ -57,11 +57,11 @@ class PodLog:
         """Copy output until the pod has finished."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                for name in attempts.init_containers(self._pod, sidecars=True):
+                for name in pod_status.init_containers(self._pod, sidecars=True):
                     tasks.create_task(self._follow(name, restarts=True))
-                for name in attempts.init_containers(self._pod, sidecars=False):
+                for name in pod_status.init_containers(self._pod, sidecars=False):
                     await self._follow(name)
-                for name in attempts.main_containers(self._pod):
+                for name in pod_status.main_containers(self._pod):
                     tasks.create_task(self._follow(name))
         finally:
             self.writer.flush()
@@ -69,7 +69,7 @@ class PodLog:
     async def _follow(self, container: str, *, restarts: bool = False) -> None:
         failures = 0
         while True:
-            updated, state = self._updated, attempts.container_state(self._pod, container)
+            updated, state = self._updated, pod_status.container_state(self._pod, container)
             is_last = self._is_over or ("terminated" in state and not restarts)
             error = await self._read(container, follow=not is_last) if state.keys() - {"waiting"} else ""
             failures = failures + 1 if error else 0

@@ -10,9 +10,9 @@ from typing import Any
 from anvilmq import Anvil
 from anvilmq.context import Job
 from anvilmq.outcomes import Release
+from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq.runner import catch_all
 from anvilmq_operator.clients.kube import Kube
-from anvilmq_operator.pools import MANAGED_POOL, Handler, Pool
 from anvilmq_operator.runner import workspaces
 from anvilmq_operator.runner.cleanup import Cleaner
 from anvilmq_operator.runner.cluster import Cluster

@@ -9,9 +9,9 @@ from pathlib import Path
 from anvilmq import Anvil
 from anvilmq.context import Job
 from anvilmq.outcomes import HandlerFailed
+from anvilmq.pods.handlers import Http
 from anvilmq.runner import catch_all
 from anvilmq.runner.request import HttpHandler, check_header, check_url
-from anvilmq_operator.pools import Http
 from anvilmq_operator.render import pool
 
 

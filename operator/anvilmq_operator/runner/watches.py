@@ -14,12 +14,11 @@ import aiohttp
 import msgspec
 import structlog
 
+from anvilmq.pods import attempt, pod_status
+from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import model
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan import attempts
 from anvilmq_operator.plan.pods import Live
-from anvilmq_operator.pools import MANAGED_POOL
-from anvilmq_operator.render import attempt
 from anvilmq_operator.runner import cluster
 from anvilmq_operator.runner.cluster import Cluster, wait_for
 
@@ -86,7 +85,7 @@ class JobView:
     def versions(self, kind: str) -> set[str]:
         """Return the resource version of the Job, or those of the pods that have not finished."""
         objects = self._objects[kind].values()
-        return {live["metadata"]["resourceVersion"] for live in objects if not attempts.is_finished(live)}
+        return {live["metadata"]["resourceVersion"] for live in objects if not pod_status.is_finished(live)}
 
 
 class Watches:

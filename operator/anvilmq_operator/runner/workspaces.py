@@ -9,6 +9,7 @@ import itertools
 import weakref
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final, TypeVar
 
 import msgspec
@@ -18,6 +19,12 @@ from google.protobuf.message import Message
 from anvilmq import Anvil, errors
 from anvilmq.manifests.workspaces import describe_sharing
 from anvilmq.outcomes import HandlerFailed
+from anvilmq.pods import attempt, lineage, workspace_scope
+from anvilmq.pods import workspace as pod_workspace
+from anvilmq.pods.handlers import Handler
+from anvilmq.pods.lineage import Lineage
+from anvilmq.pods.notes import Notes, parse_progress
+from anvilmq.pods.workspace_scope import Scope
 from anvilmq.tooling.paging import all_pages
 from anvilmq.tooling.pod_progress import SCOPE_KEY, WORKSPACE_KEY
 from anvilmq_operator import model
@@ -25,14 +32,9 @@ from anvilmq_operator.clock import SystemClock
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.pods import Live
-from anvilmq_operator.pools import Handler
-from anvilmq_operator.render import attempt
 from anvilmq_operator.render import workspace as render
-from anvilmq_operator.runner import cleanup, lineage, workspace_scope
+from anvilmq_operator.runner import cleanup
 from anvilmq_operator.runner.cluster import Cluster, patiently
-from anvilmq_operator.runner.lineage import Lineage
-from anvilmq_operator.runner.notes import Notes, parse_progress
-from anvilmq_operator.runner.workspace_scope import Scope
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.worker_service_pb2 import (
@@ -68,7 +70,7 @@ class StepWorkspace:
 
     @property
     def _name(self) -> str:
-        return render.name(self._scope_id)
+        return pod_workspace.name(self._scope_id)
 
     async def attach(
         self, job: Live, handler: Handler, nodes: Lineage, since: float | None, *, is_replacement: bool
@@ -82,12 +84,13 @@ class StepWorkspace:
         if is_replacement and progress.workspace:
             claim = await self._require(progress.workspace)
         else:
-            scope = await self._patiently(lambda: workspace_scope.find(self._cluster, self._app, handler, nodes, since))
+            find_template = partial(self._cluster.find_shared, model.FLOW_TEMPLATE, since=since)
+            scope = await self._patiently(lambda: workspace_scope.find(find_template, self._app, handler, nodes))
             self._scope_id = scope.id
             async with _LOCKS.setdefault(scope.id, asyncio.Lock()):
                 claim = await self._provide(job, scope, path, since)
         self._mount(job, path, claim["spec"]["accessModes"])
-        job["metadata"]["labels"] |= {render.SCOPE: self._scope_id, render.CLAIM_UID: claim["metadata"]["uid"]}
+        job["metadata"]["labels"] |= {pod_workspace.SCOPE: self._scope_id, render.CLAIM_UID: claim["metadata"]["uid"]}
         await self._record(claim["metadata"]["uid"], [node.root.job for node in nodes])
 
     async def start_problem(self, job: Live, since: float) -> str:
@@ -117,7 +120,9 @@ class StepWorkspace:
 
     def _mount(self, job: Live, path: str, access_modes: Sequence[str]) -> None:
         try:
-            render.mount(job["spec"]["template"], self._scope_id, path, is_shared=render.SHARED in access_modes)
+            pod_workspace.mount(
+                job["spec"]["template"], self._scope_id, path, is_shared=pod_workspace.SHARED in access_modes
+            )
         except model.Malformed as error:
             raise HandlerFailed(str(error), permanent=True) from None
 
@@ -151,7 +156,7 @@ class StepWorkspace:
                 await self._warn_of_sharing(owner, scope)
                 return claim
         # The Jobs are read first. One that is missing or reported by now has its outcome in the broker.
-        earlier = await self._cluster.jobs(f"{render.SCOPE}={scope.id}")
+        earlier = await self._cluster.jobs(f"{pod_workspace.SCOPE}={scope.id}")
         await self._require_no_files_elsewhere(uid)
         await self._vacate_earlier_claims(earlier, uid, job["metadata"]["labels"][attempt.JOB_ID])
         if not is_usable and (claim or (owner and pods.is_deleting(owner))):
@@ -194,7 +199,7 @@ class StepWorkspace:
         # No step that the first one depends on has used the claim.
         first = min(lost, key=lambda job: job.started_at_ms)
         nodes = await self._patiently(
-            lambda: lineage.fetch(self._app, self._cluster.shared, self._flow_id, first.job_id)
+            lambda: lineage.fetch(self._app, self._cluster.shared.read, self._flow_id, first.job_id)
         )
         path = ".".join(node.root.job.node_key for node in nodes[1:])
         raise HandlerFailed(
@@ -265,10 +270,10 @@ async def collect(cluster: Cluster, cleaner: cleanup.Cleaner) -> None:
     while True:
         by_scope = defaultdict[str, list[Live]](list)
         try:
-            for metadata in await _jobs(cluster, render.SCOPE):
-                by_scope[metadata["labels"][render.SCOPE]].append(metadata)
+            for metadata in await _jobs(cluster, pod_workspace.SCOPE):
+                by_scope[metadata["labels"][pod_workspace.SCOPE]].append(metadata)
             for scope_id, group in by_scope.items():
-                owner = next((item for item in group if item["name"] == render.name(scope_id)), None)
+                owner = next((item for item in group if item["name"] == pod_workspace.name(scope_id)), None)
                 if owner is None or await _has_expired(cluster, cleaner, scope_id, owner):
                     # The cleaner decides when the other Jobs have finished.
                     for metadata in (item for item in group if item is owner or attempt.REPORTED in item["labels"]):

@@ -3,7 +3,8 @@
 import asyncio
 
 from anvilmq.manifests import convert, specs
-from anvilmq_operator import definitions, model
+from anvilmq.manifests.definitions import compact_json
+from anvilmq_operator import model
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import UpsertFlowTemplateRequest
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_WAITING
@@ -14,7 +15,7 @@ from tests.support.dashboard_site import running_site
 async def test_curl_starts_a_run_with_a_token_that_can_only_produce(tmp_path):
     manifest = readme.template()
     spec = model.parse(manifest["spec"], specs.TemplateSpec)
-    template = convert.template(manifest["metadata"]["name"], spec, definitions.compact_json)
+    template = convert.template(manifest["metadata"]["name"], spec, compact_json)
     async with running_site() as site:
         await site.admin.upsert_flow_template(UpsertFlowTemplateRequest(template=template))
         run_id = await asyncio.to_thread(readme.start_run, tmp_path, str(site.http.base_url), "producer-token")

@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from anvilmq.manifests import inline, pod_references, specs
+from anvilmq.pods import attempt
+from anvilmq.pods.handlers import Handler, Pool
 from anvilmq_operator import model
-from anvilmq_operator.pools import Handler, Pool
-from anvilmq_operator.render import attempt
 
 POOL = Pool("shop", "anvilmq-runner", "uid")
 NAME = "$(params.name)"

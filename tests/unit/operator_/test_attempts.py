@@ -9,11 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from anvilmq.pods import attempt as render
+from anvilmq.pods import pod_status
+from anvilmq.pods.attempt import AttemptId, PayloadUnusable
+from anvilmq.pods.handlers import Handler, Pool
 from anvilmq_operator import conditions
 from anvilmq_operator.plan import attempts
-from anvilmq_operator.pools import Handler, Pool, RunnerConfig
-from anvilmq_operator.render import attempt as render
-from anvilmq_operator.render.attempt import AttemptId, PayloadUnusable
+from anvilmq_operator.pools import RunnerConfig
 from anvilmq_proto.v1 import types_pb2 as types
 
 POOL = Pool("shop", "batch", "uid-1")
@@ -128,7 +130,7 @@ def exited(code):
     ],
 )
 def test_failure_names_the_container_that_caused_it(pods, summary):
-    assert attempts.failure(pods).summary == summary
+    assert pod_status.failure(pods).summary == summary
 
 
 def test_slow_init_container_does_not_count_toward_the_start_timeout():

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from anvilmq.manifests.definitions import spec_hash
 from anvilmq_operator import definitions, model
 from anvilmq_proto.v1 import flow_template_service_pb2, scheduler_service_pb2, types_pb2
 from tests.unit.operator_.harness import MANAGER, make_scheduler
@@ -117,20 +118,18 @@ def test_owner_identifies_the_resource_and_installation() -> None:
         name="nightly",
         uid="u-1",
         generation=4,
-        spec_hash=definitions.spec_hash("nightly", resource.spec),
+        spec_hash=spec_hash("nightly", resource.spec),
         manager=MANAGER,
         retain=True,
     )
 
 
 def test_hash_is_stable_and_ignores_key_order() -> None:
-    assert definitions.spec_hash("a", {"x": 1, "y": {"p": 1, "q": 2}}) == definitions.spec_hash(
-        "a", {"y": {"q": 2, "p": 1}, "x": 1}
-    )
-    assert definitions.spec_hash("a", {"x": 1}) != definitions.spec_hash("b", {"x": 1})
-    assert definitions.spec_hash("a", {"x": 1}) != definitions.spec_hash("a", {"x": 1.5})
+    assert spec_hash("a", {"x": 1, "y": {"p": 1, "q": 2}}) == spec_hash("a", {"y": {"q": 2, "p": 1}, "x": 1})
+    assert spec_hash("a", {"x": 1}) != spec_hash("b", {"x": 1})
+    assert spec_hash("a", {"x": 1}) != spec_hash("a", {"x": 1.5})
     # Changing this hash would make an upgraded operator resend every definition.
-    assert definitions.spec_hash("nightly", {"schedule": "@daily"}) == (
+    assert spec_hash("nightly", {"schedule": "@daily"}) == (
         "5face4cc802e578e712220c4d61939a2e86ac2ebe4e1ced6f5a54ca7831fa4c3"
     )
 

@@ -7,12 +7,13 @@ import msgspec
 import pytest
 
 from anvilmq.admin import Admin
+from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_common import tokens_file
 from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers import managed_pool
 from anvilmq_operator.controllers.context import DEMAND, HEALTH
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.pools import MANAGED_POOL, RunnerConfig
+from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.render import tokens
 from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, types_pb2, worker_service_pb2
 from tests.unit.operator_.builders import pod

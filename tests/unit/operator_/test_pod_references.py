@@ -6,10 +6,10 @@ import pytest
 
 from anvilmq.admin import Admin
 from anvilmq.manifests import pod_defaults, pod_references, specs
+from anvilmq.pods import attempt
+from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq_broker.domain.flows import conditions as broker_conditions
 from anvilmq_operator import conditions, model
-from anvilmq_operator.pools import MANAGED_POOL, Handler, Pool
-from anvilmq_operator.render import attempt
 from anvilmq_proto.v1 import flow_template_service_pb2, worker_service_pb2
 from tests.unit.operator_.runs import COMPLETE, apply, resync
 

@@ -5,9 +5,9 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from anvilmq import Anvil, errors
+from anvilmq.pods.handlers import MANAGED_POOL, Http
 from anvilmq.runner import catch_all
 from anvilmq_operator import model
-from anvilmq_operator.pools import MANAGED_POOL, Http
 from anvilmq_operator.render import pool
 from anvilmq_operator.runner import senders
 from tests.e2e.grpc.serving import serving

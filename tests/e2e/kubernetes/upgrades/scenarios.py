@@ -8,7 +8,7 @@ import json
 from contextlib import suppress
 
 from anvilmq import errors
-from anvilmq_operator.pools import MANAGED_POOL
+from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse
 from anvilmq_proto.v1.job_service_pb2 import GetJobRequest, GetJobResponse
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_DELAYED, WAIT_REASON_APPROVAL

@@ -6,9 +6,11 @@ import pytest
 
 from anvilmq import JobFailed
 from anvilmq.manifests import convert, inline, specs
-from anvilmq_operator import definitions, model
-from anvilmq_operator.pools import MANAGED_POOL, Pool, RunnerConfig
-from anvilmq_operator.render import attempt
+from anvilmq.manifests.definitions import compact_json
+from anvilmq.pods import attempt
+from anvilmq.pods.handlers import MANAGED_POOL, Pool
+from anvilmq_operator import model
+from anvilmq_operator.pools import RunnerConfig
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
 from anvilmq_proto.v1 import job_service_pb2 as jobs
@@ -37,7 +39,7 @@ class Pipelines:
         self._handlers = [handler for handler in self._handlers if handler["owner"]["name"] != name]
         self._handlers += [handler | {"owner": owner} for handler in inline.handlers("FlowTemplate", name, spec)]
         self.api.put("WorkerPool", {"metadata": {"name": MANAGED_POOL}, "spec": {"handlers": self._handlers}})
-        message = convert.template(name, model.parse(spec, specs.TemplateSpec), definitions.compact_json)
+        message = convert.template(name, model.parse(spec, specs.TemplateSpec), compact_json)
         await self.call(templates.UpsertFlowTemplateResponse, templates.UpsertFlowTemplateRequest(template=message))
         return name
 

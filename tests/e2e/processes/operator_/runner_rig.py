@@ -6,8 +6,9 @@ import re
 import pytest
 
 from anvilmq import Anvil
-from anvilmq_operator.pools import Handler, Pool, RunnerConfig
-from anvilmq_operator.render import attempt
+from anvilmq.pods import attempt
+from anvilmq.pods.handlers import Handler, Pool
+from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.runner import cleanup, cluster, pod_attempt, program, watches
 from anvilmq_operator.settings import Access
 from anvilmq_proto.v1 import job_service_pb2

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from anvilmq import Job, JobFailed, Worker, errors
-from anvilmq_operator.render import attempt
+from anvilmq.pods import attempt
 from anvilmq_operator.runner import cleanup, pod_results
 from tests.e2e.processes.operator_ import runner_rig
 from tests.e2e.processes.operator_.runner_rig import WAIT

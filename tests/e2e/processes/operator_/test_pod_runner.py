@@ -7,8 +7,9 @@ import pytest
 
 from anvilmq import Anvil, JobFailed, exponential, fixed
 from anvilmq._worker import dispatcher
-from anvilmq_operator.pools import Handler, PodHistory, Pool, RunnerConfig
-from anvilmq_operator.render import attempt
+from anvilmq.pods import attempt
+from anvilmq.pods.handlers import Handler, PodHistory, Pool
+from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.runner import program
 from anvilmq_operator.settings import Access
 from tests.e2e.processes.operator_ import runner_rig

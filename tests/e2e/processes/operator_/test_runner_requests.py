@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from anvilmq import JobFailed, errors
-from anvilmq_operator.pools import PodHistory
-from anvilmq_operator.render import attempt
+from anvilmq.pods import attempt
+from anvilmq.pods.handlers import PodHistory
 from anvilmq_operator.runner import cleanup, cluster, pod_attempt, watches
 from anvilmq_proto.v1 import scheduler_service_pb2 as schedulers
 from tests.e2e.processes.operator_ import pipeline_rig, runner_rig

@@ -7,7 +7,7 @@ import pytest
 
 from anvilmq import JobFailed, errors
 from anvilmq.manifests import pod_references
-from anvilmq_operator.render import attempt
+from anvilmq.pods import attempt
 from anvilmq_operator.runner.cleanup import Cleaner
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import job_service_pb2 as jobs

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from anvilmq import Anvil
+from anvilmq.manifests import resources
 from anvilmq.manifests.specs import SIZE_PARAMETER, TemplateSpec, Workspace
 from anvilmq.outcomes import HandlerFailed
-from anvilmq_operator import model
-from anvilmq_operator.plan.pods import Live
-from anvilmq_operator.pools import Handler
-from anvilmq_operator.runner.cluster import Cluster
-from anvilmq_operator.runner.lineage import Lineage
-from anvilmq_operator.runner.notes import parse_progress
+from anvilmq.pods.handlers import Handler
+from anvilmq.pods.lineage import Lineage
+from anvilmq.pods.notes import parse_progress
+from anvilmq.pods.pod_status import Live
 from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_TEMPLATE
 from anvilmq_proto.v1.job_service_pb2 import GetJobRequest, GetJobResponse
 
@@ -48,8 +48,10 @@ class Scope(NamedTuple):
         raise HandlerFailed("the workspace has no size; set workspace.size in the outermost template", permanent=True)
 
 
-async def find(cluster: Cluster, app: Anvil, handler: Handler, lineage: Lineage, since: float | None) -> Scope:
-    """Return the scope of the last node of a complete lineage. Raises KubeError or AnvilError."""
+async def find(
+    find_template: Callable[[str], Awaitable[Live | None]], app: Anvil, handler: Handler, lineage: Lineage
+) -> Scope:
+    """Return the scope of the last node of a complete lineage. Raises AnvilError, or the error of `find_template`."""
     flow_id, scope_id, declarations = lineage[0].root.job.job_id, "", list[Declaration]()
     for node in reversed(lineage[:-1]):
         node_id, name, given = node.root.job.job_id, node.template, node.parameters_json.encode()
@@ -60,7 +62,7 @@ async def find(cluster: Cluster, app: Anvil, handler: Handler, lineage: Lineage,
             name, given, record = node.root.step.template, job.data, parse_progress(job.progress_json)
             # An edit of `private` must not move a node that already has files to another claim.
             scope_id = scope_id or (record.scope or flow_id if record.workspace else "")
-        template = await cluster.find_shared(model.FLOW_TEMPLATE, name, since) if name else None
+        template = await find_template(name) if name else None
         if template and (declaration := _declaration(handler, node_id, template, given)):
             declarations.insert(0, declaration)
             scope_id = scope_id or (node_id if declaration.workspace.private else "")
@@ -70,7 +72,7 @@ async def find(cluster: Cluster, app: Anvil, handler: Handler, lineage: Lineage,
 
 
 def _declaration(handler: Handler, node_id: str, live: Live, given: bytes) -> Declaration | None:
-    spec = model.parse(live["spec"], TemplateSpec)
+    spec = resources.parse(live["spec"], TemplateSpec)
     # The handler has the revision that the run is pinned to.
     workspace = (
         handler.workspace if handler.owner and handler.owner.name == live["metadata"]["name"] else spec.workspace

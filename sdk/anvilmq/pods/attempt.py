@@ -9,37 +9,36 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq.manifests import allowed_names, pod_references
-from anvilmq_operator import model
-from anvilmq_operator.pools import POOL_LABEL, Handler, Pool
-from anvilmq_operator.render import pod
-from anvilmq_operator.render.names import pool_owner
+from anvilmq.manifests.resources import FLOW_TEMPLATE, GROUP, Malformed
+from anvilmq.pods import parts
+from anvilmq.pods.handlers import POOL_LABEL, Handler, Pool, pool_owner
 
-JOB_ID: Final = f"{model.GROUP}/job-id"
-GROUP_HASH: Final = f"{model.GROUP}/group-hash"
-SCHEDULER_HASH: Final = f"{model.GROUP}/scheduler-hash"
-FLOW_ID: Final = f"{model.GROUP}/flow-id"
-GRAPH: Final = f"{model.GROUP}/graph-"
+JOB_ID: Final = f"{GROUP}/job-id"
+GROUP_HASH: Final = f"{GROUP}/group-hash"
+SCHEDULER_HASH: Final = f"{GROUP}/scheduler-hash"
+FLOW_ID: Final = f"{GROUP}/flow-id"
+GRAPH: Final = f"{GROUP}/graph-"
 """Followed by a depth, the label with the ID of the nested graph at that depth."""
-ATTEMPT: Final = f"{model.GROUP}/attempt"
-STARTS_BEFORE_RETRY: Final = f"{model.GROUP}/starts-before-retry"
-TTL: Final = f"{model.GROUP}/ttl-seconds"
+ATTEMPT: Final = f"{GROUP}/attempt"
+STARTS_BEFORE_RETRY: Final = f"{GROUP}/starts-before-retry"
+TTL: Final = f"{GROUP}/ttl-seconds"
 """Label that holds the TTL to set once the outcome has been reported."""
-REPORTED: Final = f"{model.GROUP}/reported"
+REPORTED: Final = f"{GROUP}/reported"
 """Label of a finished Job whose outcome the broker no longer needs."""
-REPLACEMENT: Final = f"{model.GROUP}/replacement"
+REPLACEMENT: Final = f"{GROUP}/replacement"
 """Label that counts the disrupted Jobs that this one follows in the same attempt."""
-HANDLER_HASH: Final = f"{model.GROUP}/handler-hash"
-KEEP: Final = f"{model.GROUP}/keep"
+HANDLER_HASH: Final = f"{GROUP}/handler-hash"
+KEEP: Final = f"{GROUP}/keep"
 """Label with the numbers of succeeded and failed Jobs to keep, such as 3-1. The TTL label is then optional."""
-OUTCOME: Final = f"{model.GROUP}/outcome"
+OUTCOME: Final = f"{GROUP}/outcome"
 """Label of a reported Job that counts toward those numbers."""
-STORE_ID: Final = f"{model.GROUP}/store-id"
+STORE_ID: Final = f"{GROUP}/store-id"
 """Label that identifies the broker's data, which a new volume or a restore replaces."""
-SPARED: Final = f"{model.GROUP}/spared"
+SPARED: Final = f"{GROUP}/spared"
 """Label of a Job from replaced data, once an Event has reported it."""
-RESULT_FROM: Final = f"{model.GROUP}/result-from"
+RESULT_FROM: Final = f"{GROUP}/result-from"
 """Label with the handler's resultFrom, which an edit must not change for a pod that has started."""
-FAILURE: Final = f"{model.GROUP}/failure"
+FAILURE: Final = f"{GROUP}/failure"
 """Annotation of a Job that says why its pod failed, in case the pod is deleted before the broker knows."""
 JOB_NAME: Final = "batch.kubernetes.io/job-name"
 """Label that Kubernetes puts on a Job's pods."""
@@ -49,7 +48,7 @@ MAX_PAYLOAD_BYTES: Final = 128 << 10
 PAYLOAD_DIRECTORY: Final = "/var/run/anvilmq"
 
 _SLOT_HEADER: Final = re.compile(r"anvilmq-(slot-[0-9a-f]{32})")
-_PAYLOAD: Final = f"{model.GROUP}/payload"
+_PAYLOAD: Final = f"{GROUP}/payload"
 _ID: Final = re.compile(r"[0-9A-Za-z]{1,63}")
 _SAMPLE_UID: Final = "00000000-0000-0000-0000-000000000000"
 _VOLUME: Final = "anvilmq-payload"
@@ -126,23 +125,23 @@ def check_shape(template: Mapping[str, Any]) -> None:
     try:
         msgspec.convert(template, _Template)
     except msgspec.ValidationError as error:
-        raise model.Malformed(str(error).replace("`$.", "`")) from None
+        raise Malformed(str(error).replace("`$.", "`")) from None
 
 
 def relations(job_id: str, queue: str, group_id: str | None, scheduler: str | None) -> dict[str, str]:
     """Return the labels that select the Jobs which must not overlap with this job's once they are obsolete."""
     labels = {JOB_ID: job_id}
     if group_id:
-        labels[GROUP_HASH] = pod.fingerprint([queue, group_id])
+        labels[GROUP_HASH] = parts.fingerprint([queue, group_id])
     if scheduler:
-        labels[SCHEDULER_HASH] = pod.fingerprint(scheduler)
+        labels[SCHEDULER_HASH] = parts.fingerprint(scheduler)
     return labels
 
 
 def slot_labels(headers: Mapping[str, str]) -> dict[str, str]:
     """Return a label for each concurrency slot that a step runs in. Its value is the ID of the slot's holder."""
     matches = ((_SLOT_HEADER.fullmatch(name), holder) for name, holder in headers.items())
-    return {f"{model.GROUP}/{match[1]}": holder for match, holder in matches if match and _ID.fullmatch(holder)}
+    return {f"{GROUP}/{match[1]}": holder for match, holder in matches if match and _ID.fullmatch(holder)}
 
 
 def readable_labels(
@@ -151,7 +150,7 @@ def readable_labels(
     """Return labels for people and other tools. Characters that a label cannot hold become dashes."""
     names = {"handler": handler, "queue": queue, "scheduler": scheduler or "", "flow-id": flow_id, "step": step}
     values = {key: re.sub(r"[^A-Za-z0-9_.-]", "-", name)[:63].strip("_.-") for key, name in names.items()}
-    return {f"{model.GROUP}/{key}": value for key, value in values.items() if value}
+    return {f"{GROUP}/{key}": value for key, value in values.items() if value}
 
 
 def job(
@@ -179,9 +178,9 @@ def job(
         written = container.get("env") or []
         if container is template["spec"]["containers"][0]:
             path = str(container.get("terminationMessagePath") or "/dev/termination-log")
-            written = pod.env({RESULT_FILE: _escape(path)}) + written
+            written = parts.env({RESULT_FILE: _escape(path)}) + written
         # These come first, so that the template's variables can refer to them.
-        container["env"] = pod.env({name: _escape(value) for name, value in own.items()}) + written
+        container["env"] = parts.env({name: _escape(value) for name, value in own.items()}) + written
     template["metadata"]["labels"] |= {**labels, **attempt.labels}
     # Without a podFailurePolicy, a pod that is being deleted fails its Job whatever its exit code. The runner then
     # decides whether to replace it.
@@ -204,7 +203,7 @@ def job(
 def _retention_labels(pool: Pool, handler: Handler) -> dict[str, str]:
     if (history := handler.pod_history) is None:
         return {TTL: str(handler.ttl_seconds_after_finished)}
-    labels = {KEEP: f"{history.succeeded}-{history.failed}", HANDLER_HASH: pod.fingerprint([pool.name, handler.name])}
+    labels = {KEEP: f"{history.succeeded}-{history.failed}", HANDLER_HASH: parts.fingerprint([pool.name, handler.name])}
     return labels if history.ttl_seconds is None else labels | {TTL: str(history.ttl_seconds)}
 
 
@@ -229,7 +228,7 @@ def _template(pool: Pool, handler: Handler, payload: str) -> dict[str, Any]:
     template = msgspec.json.decode(msgspec.json.encode(handler.pod))
     metadata, spec = template.get("metadata") or {}, template["spec"]
     spec["restartPolicy"] = "Never"
-    spec["volumes"] = [*(spec.get("volumes") or ()), pod.annotation_volume(_VOLUME, _PAYLOAD, "payload")]
+    spec["volumes"] = [*(spec.get("volumes") or ()), parts.annotation_volume(_VOLUME, _PAYLOAD, "payload")]
     for container in _containers(spec):
         mount = {"name": _VOLUME, "mountPath": PAYLOAD_DIRECTORY, "readOnly": True}
         container["volumeMounts"] = [*(container.get("volumeMounts") or ()), mount]
@@ -256,7 +255,7 @@ def _as_text(payload: bytes) -> str:
 
 
 def _is_step(handler: Handler) -> bool:
-    return handler.owner is not None and handler.owner.kind == model.FLOW_TEMPLATE
+    return handler.owner is not None and handler.owner.kind == FLOW_TEMPLATE
 
 
 def _allowed(handler: Handler) -> allowed_names.AllowedNames:
@@ -325,7 +324,7 @@ def _split_image(slot: pod_references.Slot, handler: Handler) -> tuple[str, str]
             if _is_step(handler)
             else remedy
         )
-        raise model.Malformed(f"image {slot.text}: only the tag or digest can be a reference; {remedy}")
+        raise Malformed(f"image {slot.text}: only the tag or digest can be a reference; {remedy}")
     return parts[1], parts[2]
 
 

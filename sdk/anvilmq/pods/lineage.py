@@ -4,19 +4,27 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
+from typing import Protocol
 
 from anvilmq import Anvil, errors
-from anvilmq_operator.render import attempt
-from anvilmq_operator.runner.shared_reads import SharedReads
+from anvilmq.pods import attempt
 from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_FOR_EACH, GetFlowRequest, GetFlowResponse
 
 Lineage = Sequence[GetFlowResponse]
 """The nodes from a flow's root down to a step, each without its children."""
 
 
-async def fetch(app: Anvil, shared: SharedReads, flow_id: str, job_id: str, since: float | None = None) -> Lineage:
+class Reader(Protocol):
+    """Makes a call, or returns the result of one with the same key that started after `since`."""
+
+    async def __call__(
+        self, key: Hashable, call: Callable[[], Awaitable[GetFlowResponse]], *, since: float | None
+    ) -> GetFlowResponse: ...
+
+
+async def fetch(app: Anvil, read: Reader, flow_id: str, job_id: str, since: float | None = None) -> Lineage:
     """Return a step's lineage. It starts below the root if the token cannot read that far. Raises AnvilError."""
     nodes: list[GetFlowResponse] = []
     with contextlib.suppress(errors.PermissionDenied, errors.NotFound):
@@ -26,7 +34,7 @@ async def fetch(app: Anvil, shared: SharedReads, flow_id: str, job_id: str, sinc
             request = GetFlowRequest(job_id=job_id, depth=1, include_source=is_root, node_only=True)
             call = partial(app.client.call, GetFlowResponse, request)
             # Reading the source can take a scan of the flow, and nothing that a step needs from the root changes.
-            nodes.insert(0, await shared.read(("node", job_id), call, since=-math.inf if is_root and nodes else since))
+            nodes.insert(0, await read(("node", job_id), call, since=-math.inf if is_root and nodes else since))
             job_id = next(iter(nodes[0].root.job.parent_ids), "")
     return nodes
 

@@ -1,0 +1,103 @@
+"""Interprets the status of a pod and its containers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from anvilmq.outcomes import HandlerFailed
+from anvilmq.pods.attempt import RESULT_FILE, RESULT_FROM
+from anvilmq.pods.handlers import Handler
+from anvilmq.runner.output import with_detail
+
+_MAX_MESSAGE_BYTES: Final = 4 << 10
+_MAX_POD_MESSAGE_BYTES: Final = 12 << 10
+
+Live = Mapping[str, Any]
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """Why a Job failed. `detail` is the container's termination message."""
+
+    summary: str
+    detail: str = ""
+    exit_code: int | None = None
+
+    def as_error(self, handler: Handler, last_line: str) -> HandlerFailed:
+        """Return the attempt's error. The last line of the log explains an exit that left no message."""
+        detail = self.detail
+        if not detail and self.exit_code:
+            detail = last_line
+        is_permanent = self.exit_code in handler.permanent_exit_codes
+        return HandlerFailed(with_detail(self.summary, detail), permanent=is_permanent)
+
+
+def is_finished(pod: Live) -> bool:
+    """Return whether all of the pod's containers have terminated and will not restart."""
+    return phase(pod) in ("Succeeded", "Failed")
+
+
+def container_state(pod: Live, name: str) -> Live:
+    """Return a container's state, which has one of the keys waiting, running and terminated, or is empty."""
+    status = pod.get("status") or {}
+    statuses = (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ()))
+    state: Live = next((item.get("state") or {} for item in statuses if item["name"] == name), {})
+    return state
+
+
+def init_containers(pod: Live, *, sidecars: bool) -> list[str]:
+    """Return the names of either the native sidecars or the ordinary init containers."""
+    containers = pod["spec"].get("initContainers", ())
+    return [item["name"] for item in containers if (item.get("restartPolicy") == "Always") == sidecars]
+
+
+def main_containers(pod: Live) -> list[str]:
+    """Return the names of the containers that are not init containers."""
+    return [item["name"] for item in pod["spec"]["containers"]]
+
+
+def message_limit(pod: Live) -> int:
+    """Return the size at which the kubelet silently truncates the termination messages of a pod."""
+    count = sum(len(pod["spec"].get(kind, ())) for kind in ("containers", "initContainers", "ephemeralContainers"))
+    return min(_MAX_MESSAGE_BYTES, _MAX_POD_MESSAGE_BYTES // count)
+
+
+def failure(job_pods: Sequence[Live]) -> Failure:
+    """Explain why a Job failed."""
+    for pod in reversed(job_pods):
+        if phase(pod) != "Failed":
+            continue
+        subject, status = f"pod {pod['metadata']['name']}", pod["status"]
+        # The kubelet gives a reason of its own when it stops or rejects a pod, for example for using too much disk.
+        if status.get("reason"):
+            return Failure(f"{subject} failed: {status['reason']}", status.get("message", ""))
+        for name in (*init_containers(pod, sidecars=False), *main_containers(pod)):
+            ended = container_state(pod, name).get("terminated") or {}
+            if ended.get("exitCode"):
+                summary = f"container {name} of {subject} {describe_exit(ended)}"
+                # The runtime writes the message of a container that could not start.
+                has_fields = ended.get("reason", "Error") in ("Error", "OOMKilled") and _writes_fields(pod, name)
+                return Failure(summary, "" if has_fields else ended.get("message", ""), ended["exitCode"])
+    return Failure("the pod failed without an exit code")
+
+
+def _writes_fields(pod: Live, name: str) -> bool:
+    """Return whether a container's termination message holds the fields of a result, and so explains no failure."""
+    variables = (item for one in pod["spec"]["containers"] if one["name"] == name for item in one.get("env", ()))
+    is_fields = pod["metadata"].get("labels", {}).get(RESULT_FROM) == "Fields"
+    return is_fields and any(variable["name"] == RESULT_FILE for variable in variables)
+
+
+def phase(pod: Live) -> str:
+    """Return the pod's phase."""
+    return str((pod.get("status") or {}).get("phase", "Pending"))
+
+
+def describe_exit(terminated: Live) -> str:
+    """Complete the sentence "The container ..." from its terminated state."""
+    reason, code = terminated.get("reason", "Error"), terminated["exitCode"]
+    if reason == "OOMKilled":
+        return "was OOMKilled; raise its memory limit"
+    return f"exited with code {code}" if reason == "Error" else f"failed with {reason} (exit code {code})"
