@@ -99,6 +99,7 @@ def builders(specs, world):
             "parameters_json": pick(*VALUES),
             "run_key": pick("", "", "k"),
             "version": pick("", "", "", "1"),
+            **pick({}, {}, {}, {"run_time_ms": 86_400_000, "time_zone": "Asia/Tokyo"}),
         },
         "UpsertScheduler": lambda: {"scheduler": specs.scheduler()},
         "GetScheduler": lambda: {"name": pick(*KEYS), "include_recent_runs": True},

@@ -58,5 +58,6 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "flow_times",
     "parameter_fields",
     "template_failures",
+    "run_times",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

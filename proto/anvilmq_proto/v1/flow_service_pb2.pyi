@@ -169,20 +169,32 @@ class StepInfo(_message.Message):
     def __init__(self, kind: _Optional[_Union[StepKind, str]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[_types_pb2.RunIf, str]] = ..., optional: bool = ..., conditional: bool = ..., parallelism: _Optional[int] = ..., signal_timeout_ms: _Optional[int] = ..., cleanup: bool = ..., template: _Optional[str] = ..., max_failures: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., finally_timeout_ms: _Optional[int] = ..., queue: _Optional[str] = ...) -> None: ...
 
 class GetFlowResponse(_message.Message):
-    __slots__ = ("root", "counts", "template", "parameters_json", "defaults_json", "template_version")
+    __slots__ = ("root", "counts", "template", "parameters_json", "defaults_json", "template_version", "run_time")
     ROOT_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
     TEMPLATE_FIELD_NUMBER: _ClassVar[int]
     PARAMETERS_JSON_FIELD_NUMBER: _ClassVar[int]
     DEFAULTS_JSON_FIELD_NUMBER: _ClassVar[int]
     TEMPLATE_VERSION_FIELD_NUMBER: _ClassVar[int]
+    RUN_TIME_FIELD_NUMBER: _ClassVar[int]
     root: FlowTree
     counts: _types_pb2.JobCounts
     template: str
     parameters_json: str
     defaults_json: str
     template_version: str
-    def __init__(self, root: _Optional[_Union[FlowTree, _Mapping]] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., template: _Optional[str] = ..., parameters_json: _Optional[str] = ..., defaults_json: _Optional[str] = ..., template_version: _Optional[str] = ...) -> None: ...
+    run_time: RunTime
+    def __init__(self, root: _Optional[_Union[FlowTree, _Mapping]] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., template: _Optional[str] = ..., parameters_json: _Optional[str] = ..., defaults_json: _Optional[str] = ..., template_version: _Optional[str] = ..., run_time: _Optional[_Union[RunTime, _Mapping]] = ...) -> None: ...
+
+class RunTime(_message.Message):
+    __slots__ = ("at_ms", "time_zone", "date")
+    AT_MS_FIELD_NUMBER: _ClassVar[int]
+    TIME_ZONE_FIELD_NUMBER: _ClassVar[int]
+    DATE_FIELD_NUMBER: _ClassVar[int]
+    at_ms: int
+    time_zone: str
+    date: str
+    def __init__(self, at_ms: _Optional[int] = ..., time_zone: _Optional[str] = ..., date: _Optional[str] = ...) -> None: ...
 
 class BatchGetFlowsRequest(_message.Message):
     __slots__ = ("flow_ids", "include_source")
@@ -193,7 +205,7 @@ class BatchGetFlowsRequest(_message.Message):
     def __init__(self, flow_ids: _Optional[_Iterable[str]] = ..., include_source: bool = ...) -> None: ...
 
 class FlowSummary(_message.Message):
-    __slots__ = ("flow_id", "state", "finish_reason", "finish_message", "created_at_ms", "started_at_ms", "finished_at_ms", "counts", "is_graph", "waiting_approvals", "template", "parameters", "defaults", "template_version")
+    __slots__ = ("flow_id", "state", "finish_reason", "finish_message", "created_at_ms", "started_at_ms", "finished_at_ms", "counts", "is_graph", "waiting_approvals", "template", "parameters", "defaults", "template_version", "run_time")
     class ParametersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -222,6 +234,7 @@ class FlowSummary(_message.Message):
     PARAMETERS_FIELD_NUMBER: _ClassVar[int]
     DEFAULTS_FIELD_NUMBER: _ClassVar[int]
     TEMPLATE_VERSION_FIELD_NUMBER: _ClassVar[int]
+    RUN_TIME_FIELD_NUMBER: _ClassVar[int]
     flow_id: str
     state: _types_pb2.JobState
     finish_reason: _types_pb2.FinishReason
@@ -236,7 +249,8 @@ class FlowSummary(_message.Message):
     parameters: _containers.ScalarMap[str, str]
     defaults: _containers.ScalarMap[str, str]
     template_version: str
-    def __init__(self, flow_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., finish_message: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., is_graph: bool = ..., waiting_approvals: _Optional[int] = ..., template: _Optional[str] = ..., parameters: _Optional[_Mapping[str, str]] = ..., defaults: _Optional[_Mapping[str, str]] = ..., template_version: _Optional[str] = ...) -> None: ...
+    run_time: RunTime
+    def __init__(self, flow_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., finish_message: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., is_graph: bool = ..., waiting_approvals: _Optional[int] = ..., template: _Optional[str] = ..., parameters: _Optional[_Mapping[str, str]] = ..., defaults: _Optional[_Mapping[str, str]] = ..., template_version: _Optional[str] = ..., run_time: _Optional[_Union[RunTime, _Mapping]] = ...) -> None: ...
 
 class BatchGetFlowsResponse(_message.Message):
     __slots__ = ("flows",)

@@ -163,7 +163,7 @@ class DeleteFlowTemplateResponse(_message.Message):
     def __init__(self, deleted: bool = ...) -> None: ...
 
 class RunFlowTemplateRequest(_message.Message):
-    __slots__ = ("template", "parameters_json", "run_key", "headers", "dry_run", "expected_spec_hash", "version", "reported_by_caller")
+    __slots__ = ("template", "parameters_json", "run_key", "headers", "dry_run", "expected_spec_hash", "version", "reported_by_caller", "run_time_ms", "time_zone")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -179,6 +179,8 @@ class RunFlowTemplateRequest(_message.Message):
     EXPECTED_SPEC_HASH_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     REPORTED_BY_CALLER_FIELD_NUMBER: _ClassVar[int]
+    RUN_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    TIME_ZONE_FIELD_NUMBER: _ClassVar[int]
     template: str
     parameters_json: str
     run_key: str
@@ -187,7 +189,9 @@ class RunFlowTemplateRequest(_message.Message):
     expected_spec_hash: str
     version: str
     reported_by_caller: bool
-    def __init__(self, template: _Optional[str] = ..., parameters_json: _Optional[str] = ..., run_key: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., dry_run: bool = ..., expected_spec_hash: _Optional[str] = ..., version: _Optional[str] = ..., reported_by_caller: bool = ...) -> None: ...
+    run_time_ms: int
+    time_zone: str
+    def __init__(self, template: _Optional[str] = ..., parameters_json: _Optional[str] = ..., run_key: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., dry_run: bool = ..., expected_spec_hash: _Optional[str] = ..., version: _Optional[str] = ..., reported_by_caller: bool = ..., run_time_ms: _Optional[int] = ..., time_zone: _Optional[str] = ...) -> None: ...
 
 class RunFlowTemplateResponse(_message.Message):
     __slots__ = ("flow_id", "existing", "content_hash", "rendered")

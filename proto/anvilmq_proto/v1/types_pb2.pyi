@@ -834,7 +834,7 @@ class JobLogLine(_message.Message):
     def __init__(self, at_ms: _Optional[int] = ..., level: _Optional[str] = ..., line: _Optional[str] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class RunHealth(_message.Message):
-    __slots__ = ("last_result", "last_message", "last_success_at_ms", "consecutive_failures", "unserved_queue", "blocked", "overdue_at_ms", "overdue")
+    __slots__ = ("last_result", "last_message", "last_success_at_ms", "consecutive_failures", "unserved_queue", "blocked", "overdue_at_ms", "overdue", "failures", "backfill_failures")
     LAST_RESULT_FIELD_NUMBER: _ClassVar[int]
     LAST_MESSAGE_FIELD_NUMBER: _ClassVar[int]
     LAST_SUCCESS_AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -843,6 +843,8 @@ class RunHealth(_message.Message):
     BLOCKED_FIELD_NUMBER: _ClassVar[int]
     OVERDUE_AT_MS_FIELD_NUMBER: _ClassVar[int]
     OVERDUE_FIELD_NUMBER: _ClassVar[int]
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
+    BACKFILL_FAILURES_FIELD_NUMBER: _ClassVar[int]
     last_result: JobState
     last_message: str
     last_success_at_ms: int
@@ -851,7 +853,19 @@ class RunHealth(_message.Message):
     blocked: Blocked
     overdue_at_ms: int
     overdue: bool
-    def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ..., overdue_at_ms: _Optional[int] = ..., overdue: bool = ...) -> None: ...
+    failures: FailedRuns
+    backfill_failures: FailedRuns
+    def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ..., overdue_at_ms: _Optional[int] = ..., overdue: bool = ..., failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., backfill_failures: _Optional[_Union[FailedRuns, _Mapping]] = ...) -> None: ...
+
+class FailedRuns(_message.Message):
+    __slots__ = ("count", "job_id", "failed_at_ms")
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    FAILED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    count: int
+    job_id: str
+    failed_at_ms: int
+    def __init__(self, count: _Optional[int] = ..., job_id: _Optional[str] = ..., failed_at_ms: _Optional[int] = ...) -> None: ...
 
 class LastRun(_message.Message):
     __slots__ = ("state", "finished_at_ms", "failed_count", "failed_flow_id", "failed_reason", "failed_at_ms")

@@ -224,10 +224,14 @@ def digest(command: RunTemplate, template: Template | None) -> bytes:
 
     A match on either hash identifies a repeated request, even if the template's defaults have changed since.
     """
-    given = _hash_supplied(command.name, command.parameters_json)
+    name = command.name
+    if command.run_time_ms or command.time_zone:
+        # A request without these keeps the hashes that earlier releases stored.
+        name = f"{name} {command.run_time_ms} {command.time_zone}"
+    given = _hash_supplied(name, command.parameters_json)
     bound = parameters.bind(template.spec.parameters, command.parameters_json) if template else None
     try:
-        return given + (_sha((command.name, bound)) if isinstance(bound, dict) else b"")
+        return given + (_sha((name, bound)) if isinstance(bound, dict) else b"")
     except RecursionError:
         # The value is too deeply nested to hash. Rendering will reject it.
         return given
@@ -238,7 +242,7 @@ def reused(command: RunTemplate, root: NewJob, holder: JobRef) -> Rejection:
     job_id = ids.encode(holder.created_ms, holder.number)
     message = (
         f"the run_key {command.run_key!r} of template {command.name!r} was already used with different parameters "
-        f"(flow {job_id}); use another key, or repeat the original request unchanged"
+        f"or for another time (flow {job_id}); use another key, or repeat the original request unchanged"
     )
     receipt_key = (root.queue, root.name, run_key(command.name, command.run_key))
     return rejections.key_reused(message, receipt_key, job_id, job_id, field="run_key")

@@ -60,6 +60,10 @@ class Context(msgspec.Struct, frozen=True):
     front: Callable[[], int]
 
 
+NO_SCHEDULER: Final = 0
+"""The number in a backfill's Origin. Results and open runs are matched by row ID, whereas listings use the name."""
+
+
 class Origin(msgspec.Struct, frozen=True):
     """The scheduler and fire time that created a job. `number` is the scheduler's row ID, which is never reused."""
 

@@ -164,6 +164,17 @@ class FlowTree(Value, frozen=True):
     item: str = ""
 
 
+class RunSource(Value, frozen=True):
+    """The inputs of a template's run. `time_zone` is empty if an earlier release did not record it."""
+
+    template: str = ""
+    parameters_json: str = ""
+    defaults_json: str = ""
+    template_version: str = ""
+    run_time_ms: int = 0
+    time_zone: str = ""
+
+
 class FlowFound(msgspec.Struct, frozen=True, array_like=True, tag=161):
     """The result of GetFlow. `counts` is the number of jobs in each state across the whole flow."""
 
@@ -173,6 +184,8 @@ class FlowFound(msgspec.Struct, frozen=True, array_like=True, tag=161):
     parameters_json: str = ""
     defaults_json: str = ""
     template_version: str = ""
+    run_time_ms: int = 0
+    time_zone: str = ""
 
 
 class GetFlows(msgspec.Struct, frozen=True, array_like=True, tag=62):
@@ -193,6 +206,8 @@ class FlowSummary(Value, frozen=True):
     parameters: dict[str, str] = {}
     defaults: dict[str, str] = {}
     template_version: str = ""
+    run_time_ms: int = 0
+    time_zone: str = ""
 
 
 class FlowsFound(msgspec.Struct, frozen=True, array_like=True, tag=162):

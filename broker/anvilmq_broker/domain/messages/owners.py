@@ -36,6 +36,14 @@ class ReleasedDefinition(msgspec.Struct, frozen=True, array_like=True, tag=114):
     released: bool
 
 
+class FailedRuns(Value, frozen=True):
+    """The number of a scheduler's runs that have failed, and the latest of them."""
+
+    count: int
+    job_id: str
+    failed_at_ms: int
+
+
 class RunHealth(Value, frozen=True):
     """The results of a scheduler's runs (rule 6.10).
 
@@ -53,6 +61,8 @@ class RunHealth(Value, frozen=True):
     overdue_at_ms: int = 0
     overdue: bool = False
     blocked: Blocked | None = None
+    failures: FailedRuns | None = None
+    backfill_failures: FailedRuns | None = None
 
 
 class LastRun(Value, frozen=True):

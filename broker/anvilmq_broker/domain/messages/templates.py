@@ -114,6 +114,8 @@ class RunTemplate(msgspec.Struct, frozen=True, array_like=True, tag=26):
         expected_spec_hash: If set, the template's owner must have this spec hash.
         version: If set, the template must have this version, now and at each retry.
         is_reported: Whether the caller reports a failure, so that the template does not count it.
+        run_time_ms: The source of `$(run.time)` and `$(run.date)`, or 0 for the current time.
+        time_zone: The time zone of `$(run.date)`. It is empty for UTC.
     """
 
     name: str
@@ -125,6 +127,8 @@ class RunTemplate(msgspec.Struct, frozen=True, array_like=True, tag=26):
     allowed: list[str] | None = None
     version: str = ""
     is_reported: bool = False
+    run_time_ms: int = 0
+    time_zone: str = ""
 
 
 class RanTemplate(msgspec.Struct, frozen=True, array_like=True, tag=123):

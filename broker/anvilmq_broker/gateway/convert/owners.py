@@ -76,6 +76,8 @@ def health_message(health: RunHealth) -> types_pb2.RunHealth:
         blocked=blocked_message(health.blocked),
         overdue_at_ms=health.overdue_at_ms,
         overdue=health.overdue,
+        failures=asdict(health.failures) if health.failures else None,
+        backfill_failures=asdict(health.backfill_failures) if health.backfill_failures else None,
     )
 
 

@@ -45,6 +45,7 @@ from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum, result_type
 from anvilmq_broker.gateway.convert.flows import FlowParser, added_nodes, counts_message, flow_tree_message
 from anvilmq_broker.gateway.convert.jobs import child_error_message, job_message
+from anvilmq_broker.gateway.convert.run_times import run_time_message
 from anvilmq_broker.gateway.convert.settlements import parse_lease
 from anvilmq_broker.gateway.errors import Rejected, batch_too_large, invalid, required
 from anvilmq_broker.gateway.services import jobs
@@ -179,6 +180,7 @@ async def get_flow(context: Context, call: Call, request: pb.GetFlowRequest) -> 
         parameters_json=result.parameters_json,
         defaults_json=result.defaults_json,
         template_version=result.template_version,
+        run_time=run_time_message(result.run_time_ms, result.time_zone),
     )
 
 
@@ -215,6 +217,7 @@ def _summary(summary: FlowSummary, now_ms: int) -> pb.FlowSummary:
         parameters=summary.parameters,
         defaults=summary.defaults,
         template_version=summary.template_version,
+        run_time=run_time_message(summary.run_time_ms, summary.time_zone),
     )
 
 

@@ -20,6 +20,7 @@ from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
 from anvilmq_broker.gateway.convert.graphs import parse_parameters
 from anvilmq_broker.gateway.convert.owners import parse_owner
+from anvilmq_broker.gateway.convert.run_times import parse_run_time, parse_time_zone
 from anvilmq_broker.gateway.convert.templates import (
     MAX_VERSION_BYTES,
     parse_template,
@@ -97,6 +98,8 @@ async def run_flow_template(
         call.allowed,
         validate.plain_text(request.version, "version", MAX_VERSION_BYTES),
         request.reported_by_caller,
+        parse_run_time(request.run_time_ms),
+        parse_time_zone(request.time_zone),
     )
     result = await context.submit(command, RanTemplate, call.source)
     response = pb.RunFlowTemplateResponse(

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 import msgspec
+from msgspec.structs import astuple
 
 from anvilmq_broker.domain import filters, rejections
 from anvilmq_broker.domain.commands import FlowQuery, QueryResult
@@ -27,6 +28,7 @@ from anvilmq_broker.domain.messages.flows import (
     GetFlow,
     GetFlows,
     ListFlows,
+    RunSource,
 )
 from anvilmq_broker.domain.messages.jobs import JobPage
 from anvilmq_broker.domain.queues import queue_scope
@@ -67,7 +69,7 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
     if job.flow is None:
         return rejections.flow_not_found(query.ref)
     root = records.find_job(cache, db, job.flow) if query.from_root else None
-    source = _source(cache, db, job.flow, job.queue, query.allowed) if query.include_source else ()
+    source = astuple(_source(cache, db, job.flow, job.queue, query.allowed)) if query.include_source else ()
     if query.node_only:
         (record,) = records.summaries(cache, db, [(root or job).number])
         step = next((graph_rows.decode_info(info) for _, info in db.run("graph_step_info", record.number)), None)
@@ -83,16 +85,16 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
     return FlowFound(step_details.add_to(db, tree, now_ms), _progress(db, [job.flow], now_ms)[job.flow].counts, *source)
 
 
-def _source(cache: Cache, db: Database, root: JobRef, queue: str, allowed: list[str] | None) -> tuple[str, ...]:
-    """Return a run's template, parameters, defaults and version. The caller needs every queue that they can reach."""
+def _source(cache: Cache, db: Database, root: JobRef, queue: str, allowed: list[str] | None) -> RunSource:
+    """Return the inputs of a run. The caller needs every queue that they can reach."""
     for name, *details in db.run("flow_source", root.number):
         edges = db.run("flow_edges", root.number) if allowed is not None else []
         queues = {queue, *(cache.queue_names[queue_id] for _, _, queue_id in edges)}
         if not (
             queue_scope.check_queues(sorted(queues), allowed) or definition_scopes.check_template(db, name, allowed)
         ):
-            return name, *details
-    return ()
+            return RunSource(name, *details)
+    return RunSource()
 
 
 class _Progress(msgspec.Struct):
@@ -119,24 +121,22 @@ def _summaries(cache: Cache, db: Database, query: GetFlows, now_ms: int) -> Flow
     loaded = records.summaries(cache, db, [ref.number for ref in progress])
     roots = {root.number: root for root in approval_queries.with_counts(db, loaded)}
 
-    def source(ref: JobRef) -> tuple[str, dict[str, str], dict[str, str], str]:
-        if not query.include_source:
-            return "", {}, {}, ""
-        name, given, defaults, version = _source(cache, db, ref, roots[ref.number].queue, query.allowed) or (
-            "",
-            "",
-            "",
-            "",
+    def summarize(ref: JobRef) -> FlowSummary:
+        root = roots[ref.number]
+        source = _source(cache, db, ref, root.queue, query.allowed) if query.include_source else RunSource()
+        return FlowSummary(
+            root,
+            progress[ref].started_at_ms,
+            progress[ref].counts,
+            source.template,
+            _previews(source.parameters_json),
+            _previews(source.defaults_json),
+            source.template_version,
+            source.run_time_ms,
+            source.time_zone,
         )
-        return name, _previews(given), _previews(defaults), version
 
-    return FlowsFound(
-        [
-            FlowSummary(roots[ref.number], progress[ref].started_at_ms, progress[ref].counts, *source(ref))
-            for ref in query.flows
-            if ref in progress and ref.number in roots
-        ]
-    )
+    return FlowsFound([summarize(ref) for ref in query.flows if ref in progress and ref.number in roots])
 
 
 def _previews(object_json: str) -> dict[str, str]:

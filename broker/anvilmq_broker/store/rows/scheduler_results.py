@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Final
 
-from anvilmq_broker.domain.jobs.job import Job
-from anvilmq_broker.domain.messages.owners import RunHealth
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.jobs.job import NO_SCHEDULER, Job
+from anvilmq_broker.domain.messages.owners import FailedRuns, RunHealth
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.store.db.protocol import Database
 
@@ -33,6 +34,35 @@ def record(db: Database, finished: list[Job]) -> None:
         results[job.origin.number] = (int(job.state), message[:_MAX_MESSAGE], success_ms, failures)
     if results:
         db.run_rows("record_scheduler_results", [(number, *result) for number, result in results.items()])
+        _count_failures(db, finished)
+
+
+def _count_failures(db: Database, finished: list[Job]) -> None:
+    """Count every failed run, so that the operator can report one that a success has followed."""
+    by_number: defaultdict[int, list[Job]] = defaultdict(list)
+    backfills_by_name: defaultdict[str, list[Job]] = defaultdict(list)
+    for job in finished:
+        if job.origin is None or job.level > 1 or job.state is not State.FAILED:
+            continue
+        if job.origin.number == NO_SCHEDULER:
+            backfills_by_name[job.origin.scheduler].append(job)
+        else:
+            by_number[job.origin.number].append(job)
+    if by_number:
+        rows = [(number, *_summarize(jobs)) for number, jobs in by_number.items()]
+        db.run_rows("count_scheduler_failures", rows)
+    if backfills_by_name:
+        backfill_rows = [(name, *_summarize(jobs)) for name, jobs in backfills_by_name.items()]
+        db.run_rows("count_backfill_failures", backfill_rows)
+
+
+def _summarize(failed: list[Job]) -> tuple[int, str, int]:
+    latest = failed[-1]
+    return len(failed), ids.encode(latest.created_ms, latest.number), latest.finished_at_ms
+
+
+def _failed_runs(count: int | None, job_id: str, failed_ms: int) -> FailedRuns | None:
+    return FailedRuns(count, job_id, failed_ms) if count else None
 
 
 def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
@@ -46,8 +76,10 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
     for name, queue in db.run_rows("last_run_waiting_items", rows, now_ms):
         if queue is not None:
             waiting[name].add(queue)
-    return {
-        name: RunHealth(
+    health = {}
+    for row in db.run_rows("get_scheduler_results", rows):
+        name, result, message, success_ms, failures, overdue_ms, *counters = row
+        health[name] = RunHealth(
             result,
             message,
             success_ms,
@@ -55,6 +87,7 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
             tuple(sorted(waiting[name])),
             overdue_at_ms=overdue_ms,
             overdue=0 < overdue_ms <= now_ms,
+            failures=_failed_runs(*counters[:3]),
+            backfill_failures=_failed_runs(*counters[3:]),
         )
-        for name, result, message, success_ms, failures, overdue_ms in db.run_rows("get_scheduler_results", rows)
-    }
+    return health

@@ -8,9 +8,9 @@ FROM rows WHERE true;
 
 -- name: insert_flows
 -- Register new flows.
--- rows: root_id int, template text, parameters text, defaults text, template_version text
-INSERT INTO flows (root_id, template, parameters, defaults, template_version)
-SELECT :root_id, :template, :parameters, :defaults, :template_version FROM rows WHERE true;
+-- rows: root_id int, template text, parameters text, defaults text, template_version text, run_time_ms int, time_zone text
+INSERT INTO flows (root_id, template, parameters, defaults, template_version, run_time_ms, time_zone)
+SELECT :root_id, :template, :parameters, :defaults, :template_version, :run_time_ms, :time_zone FROM rows WHERE true;
 
 -- name: nodes_of
 -- Get the position of each node in its flow. The last column has the number of children in its low 32 bits, and the
@@ -150,8 +150,16 @@ SELECT f.root_id, j.queue_id, j.state, DUE_AT, f.template, j.created_ms
 FROM flows AS f CROSS JOIN jobs AS j ON j.id = f.root_id
 WHERE f.template = :template AND f.template IS NOT NULL AND f.root_id < :before ORDER BY f.root_id DESC LIMIT :page;
 
--- name: flow_source
--- Get the template, parameters, defaults and version that a flow was started with.
+-- name: flow_run_time
+-- Get the time that a flow is for, or NULL if it has none of its own.
 -- params: root_id int
-SELECT template, coalesce(parameters, ''), coalesce(defaults, ''), coalesce(template_version, '')
-FROM flows WHERE root_id = :root_id AND coalesce(template, '') <> '';
+SELECT run_time_ms FROM flows WHERE root_id = :root_id;
+
+-- name: flow_source
+-- Get the inputs that a flow was started with. Earlier releases recorded no time, and no scheduler's time zone.
+-- params: root_id int
+SELECT f.template, coalesce(f.parameters, ''), coalesce(f.defaults, ''), coalesce(f.template_version, ''),
+    coalesce(f.run_time_ms, j.tick_ms, j.created_ms),
+    coalesce(f.time_zone, CASE WHEN j.tick_ms IS NULL THEN 'Etc/UTC' ELSE '' END)
+FROM flows AS f CROSS JOIN jobs AS j ON j.id = f.root_id
+WHERE f.root_id = :root_id AND coalesce(f.template, '') <> '';

@@ -8,11 +8,26 @@ UPDATE schedulers SET
     consecutive_failures = CASE WHEN :success_ms > 0 THEN 0 ELSE consecutive_failures END + :failures
 FROM rows WHERE schedulers.id = :id;
 
+-- name: count_scheduler_failures
+-- Count failed runs, and record the latest of them.
+-- rows: id int, failures int, job_id text, failed_ms int
+UPDATE schedulers SET failed_count = coalesce(failed_count, 0) + :failures, failed_job_id = :job_id, failed_ms = :failed_ms
+FROM rows WHERE schedulers.id = :id;
+
+-- name: count_backfill_failures
+-- Do the same for backfills, which know their scheduler only by its name.
+-- rows: name text, failures int, job_id text, failed_ms int
+UPDATE schedulers SET
+    backfill_failed_count = coalesce(backfill_failed_count, 0) + :failures,
+    backfill_failed_job_id = :job_id, backfill_failed_ms = :failed_ms
+FROM rows WHERE schedulers.name = :name;
+
 -- name: get_scheduler_results
 -- Get the results of these schedulers' runs.
 -- rows: name text
 SELECT s.name, s.last_result, s.last_message, s.last_success_ms, s.consecutive_failures,
-    coalesce(s.expected_tick + s.overdue_after_ms, 0)
+    coalesce(s.expected_tick + s.overdue_after_ms, 0),
+    s.failed_count, s.failed_job_id, s.failed_ms, s.backfill_failed_count, s.backfill_failed_job_id, s.backfill_failed_ms
 FROM rows CROSS JOIN schedulers AS s ON s.name = :name;
 
 -- name: oldest_scheduler_results

@@ -4,7 +4,10 @@ import json
 from datetime import UTC, datetime
 
 import pytest
+from msgspec.structs import replace
 
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.messages.owners import FailedRuns
 from anvilmq_broker.domain.messages.schedulers import (
     FlowTarget,
     SchedulerSpec,
@@ -46,7 +49,18 @@ def test_run_does_not_change_the_scheduler_or_its_health(schedules, store, settl
     backfill(schedules)
     assert schedules.get() == before
     store.settle(settle(store.start()))
-    assert schedules.get() == before
+    after = schedules.get()
+    assert replace(after, health=replace(after.health, backfill_failures=None)) == before
+
+
+@rule("6.11")
+def test_failures_are_counted_apart_from_those_of_other_runs(schedules, store):
+    schedules.define(job=new_job(policy=policy(max_attempts=1)))
+    runs = [backfill(schedules).run for _ in range(3)]
+    store.settle(fail(store.start()), fail(store.start()), complete(store.start()))
+    health = schedules.get().health
+    assert health.failures is None
+    assert health.backfill_failures == FailedRuns(2, ids.encode(runs[1].created_ms, runs[1].number), store.now_ms)
 
 
 @rule("6.11")

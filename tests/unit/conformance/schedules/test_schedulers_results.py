@@ -29,6 +29,8 @@ def test_failures_are_counted_since_the_last_success_and_survive_a_restart(sched
         store.now_ms,
     )
     assert health.last_message == schedules.runs()[-1].finish_message
+    assert health.failures.count == 3
+    assert health.backfill_failures is None
 
 
 @rule("6.10")

@@ -11,7 +11,7 @@ from anvilmq_broker.domain.jobs.job import FlowPosition, Job, Origin
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.attempts import ErrorInfo
 from anvilmq_broker.domain.messages.common import JobRef, Node
-from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.flows import NewNode, RunSource
 from anvilmq_broker.domain.queues import dead_letters, limits, receipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
@@ -146,12 +146,22 @@ class JobWriter:
                 self._edges.setdefault(node.on_failure, {})[number] = f"{parent} {node.key}"
         return first
 
-    def put_flow(
-        self, root: int, template: str = "", parameters: str = "", defaults: str = "", version: str = ""
-    ) -> None:
-        """Buffer the row for a new flow."""
+    def put_flow(self, root: int) -> None:
+        """Buffer the row for a new flow that has no template."""
+        self._flows.append((root, None, None, None, None, None, None))
+
+    def put_run(self, root: int, source: RunSource) -> None:
+        """Buffer the row for a new run of a template."""
         self._flows.append(
-            (root, template or None, (parameters or "{}") if template else None, defaults or None, version or None)
+            (
+                root,
+                source.template,
+                source.parameters_json or "{}",
+                source.defaults_json or None,
+                source.template_version or None,
+                source.run_time_ms,
+                source.time_zone,
+            )
         )
 
     def put_graph(self, steps: list[Row], dependencies: list[Row]) -> None:

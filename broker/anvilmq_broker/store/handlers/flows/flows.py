@@ -14,12 +14,13 @@ from anvilmq_broker.domain import costs, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow, parameters, slots
 from anvilmq_broker.domain.flows.composition import Composer
-from anvilmq_broker.domain.flows.template import Template
+from anvilmq_broker.domain.flows.template import Run, Template
 from anvilmq_broker.domain.jobs import creation
 from anvilmq_broker.domain.jobs.job import Job, Origin
 from anvilmq_broker.domain.messages.common import Done, JobRef
-from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, NewNode
+from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, NewNode, RunSource
 from anvilmq_broker.domain.messages.long_calls import BulkAccepted, BulkFinished
+from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.deferred_work import InsertFlows, reserved_names
 from anvilmq_broker.store.handlers.adding import new_nodes
@@ -159,14 +160,18 @@ def create(
     origin: Origin | None = None,
     template: Template | None = None,
     parameters_json: str = "",
+    run: Run | None = None,
 ) -> int:
     """Buffer a validated flow and return the number of its root."""
     root = JobRef(tx.staged.next_number, tx.now_ms)
     if template is None:
         writer.put_flow(root.number)
     else:
+        assert run is not None
         defaults = parameters.defaults_used(template.spec.parameters, parameters_json)
-        writer.put_flow(root.number, template.name, parameters_json, defaults, template.spec.version)
+        zone = run.zone or localtime.DEFAULT_ZONE
+        source = RunSource(template.name, parameters_json, defaults, template.spec.version, run.at_ms, zone)
+        writer.put_run(root.number, source)
     if nodes[0].step is not None:
         if template is not None:
             template_uses.begin(tx.db, root.number, template)

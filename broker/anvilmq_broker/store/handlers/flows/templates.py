@@ -117,10 +117,10 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
         assert rejection is not None
         return Applied(rejection, [])
     name = template.DRY_RUN if command.dry_run else ids.encode(tx.now_ms, tx.staged.next_number)
-    run_info = template.Run(name, tx.now_ms)
+    run_info = template.Run(name, command.run_time_ms or tx.now_ms, command.time_zone)
     nodes = rendering.render(tx, stored, command.parameters_json, run_info, command.headers)
     if not isinstance(nodes, Rejection):
-        nodes = flows.composer(tx, command.allowed).prepare(nodes)
+        nodes = flows.composer(tx, command.allowed).prepare(nodes, zone=command.time_zone)
     if isinstance(nodes, Rejection):
         return rendering.to_applied(nodes)
     if command.version and nodes[0].step is not None:
@@ -134,7 +134,9 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
     if command.dry_run:
         return Applied(RanTemplate(None, stored.content_hash, nodes=nodes), [])
     effects: list[Effect] = []
-    root = flows.create(tx, writer, nodes, effects, template=stored, parameters_json=command.parameters_json)
+    root = flows.create(
+        tx, writer, nodes, effects, template=stored, parameters_json=command.parameters_json, run=run_info
+    )
     writer.flush()
     if not command.is_reported:
         tx.db.run("mark_direct_run", root)

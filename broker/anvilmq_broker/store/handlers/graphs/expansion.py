@@ -112,7 +112,10 @@ class Expander:
         composer = composition.Composer(lambda name: self._find(name, revisions.get(name, "")), call.allowed, limits)
         if isinstance(spec := composer.load(node), Rejection):
             return spec
-        at_ms = job.origin.tick_ms if job.origin else job.flow.created_ms
+        if job.origin is not None:
+            at_ms = job.origin.tick_ms
+        else:
+            at_ms = self._tx.db.scalar("flow_run_time", job.flow.number) or job.flow.created_ms
         run = template.Run(ids.encode(job.created_ms, job.number), at_ms, call.zone)
         stored = template.Template(call.name, spec, "", 0, 0)
         given = without_nulls(spec.parameters, parameters).decode()

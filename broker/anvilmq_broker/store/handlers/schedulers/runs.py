@@ -12,7 +12,7 @@ from anvilmq_broker.domain import ids, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import template
 from anvilmq_broker.domain.jobs import policies
-from anvilmq_broker.domain.jobs.job import Job, Origin
+from anvilmq_broker.domain.jobs.job import NO_SCHEDULER, Job, Origin
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.schedulers import FlowTarget
@@ -30,8 +30,6 @@ from anvilmq_broker.store.transaction import Transaction
 
 MAX_PASSES: Final = 100
 """Limits the round trips of a command. It needs several passes only to catch up, or if a replacement is rejected."""
-_NO_SCHEDULER: Final = 0
-"""A row ID that no scheduler has. Results and open runs are matched by row ID, whereas listings use the name."""
 
 Outcome = JobRef | Rejection
 
@@ -139,14 +137,15 @@ class RunStarter:
         tx, definition = self._tx, run.scheduler.definition
         if unused := run.number - tx.staged.next_number:
             tx.skip_numbers(unused)
-        origin = Origin(_NO_SCHEDULER if run.is_backfill else run.scheduler.number, definition.name, run.tick)
+        origin = Origin(NO_SCHEDULER if run.is_backfill else run.scheduler.number, definition.name, run.tick)
         if definition.spec.flow is None:
             return writer.add_run(run.nodes[0].job, origin, effects)
         effects.append(protocol.FlowsAdded(1, len(run.nodes)))
         target, stored = definition.spec.flow, self._inputs.find_template(definition.spec.flow.template)
-        parameters = template.target_parameters(target, self._run_info(definition, run.tick, run.number))
+        run_info = self._run_info(definition, run.tick, run.number)
+        parameters = template.target_parameters(target, run_info)
         assert isinstance(parameters, str), "the run was rendered from these parameters"
-        root = flows.create(tx, writer, run.nodes, effects, origin, stored, parameters)
+        root = flows.create(tx, writer, run.nodes, effects, origin, stored, parameters, run_info)
         return JobRef(root, tx.now_ms)
 
     def stop(self, scheduler: Stored, runs: Sequence[JobRef]) -> bool:

@@ -1,0 +1,18 @@
+-- The time that a template's run is for, and the time zone of its date.
+ALTER TABLE flows ADD COLUMN run_time_ms INTEGER;
+-- next
+ALTER TABLE flows ADD COLUMN time_zone TEXT;
+-- next
+-- The number of a scheduler's runs that have failed, and the latest one.
+ALTER TABLE schedulers ADD COLUMN failed_count INTEGER;
+-- next
+ALTER TABLE schedulers ADD COLUMN failed_job_id TEXT;
+-- next
+ALTER TABLE schedulers ADD COLUMN failed_ms INTEGER;
+-- next
+-- The same for its backfills.
+ALTER TABLE schedulers ADD COLUMN backfill_failed_count INTEGER;
+-- next
+ALTER TABLE schedulers ADD COLUMN backfill_failed_job_id TEXT;
+-- next
+ALTER TABLE schedulers ADD COLUMN backfill_failed_ms INTEGER;
