@@ -982,6 +982,11 @@ spec:
                 type: object
                 description: What the operator last reported in a notice.
                 properties:
+                  time:
+                    type: string
+                    format: date-time
+                    description: Time when a problem was last reported or repeated.
+                    maxLength: 64
                   reasons:
                     type: array
                     description: The problems that have been reported since the last recovery.

@@ -88,19 +88,25 @@ timers: {}
   # implicitBrokerSeconds: 5
   # Minimum interval between the notices of one namespace.
   # noticeIntervalSeconds: 60
-  # Time for which a Broker must be down, or a JobScheduler healthy again, before a notice reports it.
+  # Time for which a resource must be unready, a run stuck, or a JobScheduler healthy again, before a notice reports it.
   # noticeSettleSeconds: 300
 
 # Notices tell a chat or another webhook about failed runs, unhealthy schedules and brokers that are down.
 notices:
   # Secret in the release namespace that has the receiver's address as its key url, and optionally the value of the
-  # Authorization header as its key authorization.
+  # Authorization header as its key authorization. Its key format can be json, which is the default, text or teams.
   secretName: ""
   # Hosts to which a namespace can send its notices instead, with its own Secret named anvilmq-notices. An entry can
   # start with "*.". If this is empty, the operator cannot read those Secrets.
   allowedHosts: []
   # Include error messages, which can contain the output of jobs, in the changes of a notice.
   includeErrors: false
+  # Name of this cluster, which each notice gives.
+  clusterName: ""
+  # Address of the dashboard, so that a notice can link to a run's page. It can contain {namespace}.
+  dashboardUrl: ""
+  # Interval at which the notice of a lasting problem is repeated. With 0, it is sent once.
+  repeatSeconds: 0
 
 # Logging settings for the operator.
 log:

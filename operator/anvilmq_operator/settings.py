@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -69,6 +70,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     notice_errors: bool = False
     notice_interval_seconds: float = 60.0
     notice_settle_seconds: float = 300.0
+    notice_repeat_seconds: float = 0.0
+    notice_cluster: str = ""
+    notice_dashboard_url: str = ""
 
     @property
     def runs_handlers(self) -> bool:
@@ -120,6 +124,22 @@ def _parse_seconds(text: str) -> float:
     if not 0.1 <= seconds <= 86_400:
         raise ValueError("a number of seconds between 0.1 and 86400")
     return seconds
+
+
+def _parse_optional_seconds(text: str) -> float:
+    return _parse_seconds(text) if text else 0
+
+
+def _parse_cluster(text: str) -> str:
+    if text and not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9 ._:/-]{0,99}", text):
+        raise ValueError("up to 100 letters, digits, spaces and the characters . _ : / -")
+    return text
+
+
+def _parse_dashboard_url(text: str) -> str:
+    if len(text) > 256 or not re.fullmatch(r"(https?://([A-Za-z0-9._~:/%-]|\{namespace\})+)?", text):
+        raise ValueError("a URL of up to 256 characters without a query, such as https://{namespace}.example.com")
+    return text
 
 
 def _parse_defaults(text: str) -> model.BrokerDefaults:
@@ -238,7 +258,7 @@ TABLE: Final = (
         "notice_secret",
         ValueType("DIR", str),
         "",
-        "Directory with the file url, and optionally authorization, of the receiver of notices.",
+        "Directory with the file url, and optionally authorization and format, of the receiver of notices.",
     ),
     _setting(
         "notice_hosts",
@@ -252,7 +272,20 @@ TABLE: Final = (
         "notice_settle_seconds",
         _SECONDS,
         "300",
-        "Time for which a Broker must be down, or a JobScheduler healthy again, before a notice reports it.",
+        "Time for which a resource must be unready, a run stuck, or a JobScheduler healthy again, before a notice reports it.",
+    ),
+    _setting(
+        "notice_repeat_seconds",
+        ValueType("SECONDS", _parse_optional_seconds),
+        "",
+        "Interval at which the notice of a lasting problem is repeated.",
+    ),
+    _setting("notice_cluster", ValueType("NAME", _parse_cluster), "", "Name of this cluster in notices."),
+    _setting(
+        "notice_dashboard_url",
+        ValueType("URL", _parse_dashboard_url),
+        "",
+        "Address of the dashboard, for the links in notices. It can contain {namespace}.",
     ),
 )
 

@@ -116,6 +116,15 @@ spec:
         {{- if .includeErrors }}
         - --notice-errors=1
         {{- end }}
+        {{- with .clusterName }}
+        - {{ printf "--notice-cluster=%s" . | quote }}
+        {{- end }}
+        {{- with .dashboardUrl }}
+        - {{ printf "--notice-dashboard-url=%s" . | quote }}
+        {{- end }}
+        {{- with .repeatSeconds }}
+        - --notice-repeat-seconds={{ . }}
+        {{- end }}
         {{- end }}
         {{- range $name, $seconds := .Values.timers }}
         - --{{ kebabcase $name }}={{ $seconds }}

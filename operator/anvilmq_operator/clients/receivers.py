@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import math
 from collections.abc import Mapping
+from datetime import UTC
+from email.utils import parsedate_to_datetime
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -14,11 +17,17 @@ from yarl import URL
 
 from anvilmq.runner.request import check_header, proxy_for
 from anvilmq_operator.clients.kube import Kube
+from anvilmq_operator.clock import Clock
 from anvilmq_operator.errors import KubeError
+from anvilmq_operator.plan.notice_bodies import Format
 from anvilmq_operator.settings import Settings
 
 SECRET: Final = "anvilmq-notices"
 TIMEOUT_S: Final = 15
+PACE_S: Final = 1
+"""The time between two requests to one receiver, which is what Slack allows."""
+MAX_PAUSE_S: Final = 3_600
+"""The longest Retry-After that is honoured."""
 _CAUSES: Final = (
     (TimeoutError, f"the receiver did not respond within {TIMEOUT_S} seconds"),
     (aiohttp.ClientSSLError, "the receiver's TLS certificate or protocol was not accepted"),
@@ -35,6 +44,7 @@ class Receiver(NamedTuple):
 
     url: URL
     authorization: str
+    format: Format
 
 
 async def find(kube: Kube, settings: Settings, namespace: str) -> Receiver | None:
@@ -55,8 +65,59 @@ async def find(kube: Kube, settings: Settings, namespace: str) -> Receiver | Non
     return receiver
 
 
-async def post(receiver: Receiver, body: Mapping[str, Any]) -> None:
-    """Send a notice. Raises Refused."""
+class Sender:
+    """Posts notices, and paces the requests to each receiver, which many namespaces can share."""
+
+    def __init__(self, clock: Clock, interval_s: float) -> None:
+        self._clock = clock
+        self._pace_ms = min(PACE_S, interval_s) * 1_000
+        self._next_turn_ms: dict[URL, float] = {}
+        self._paused_until_ms: dict[URL, float] = {}
+
+    async def post(self, receiver: Receiver, body: Mapping[str, Any]) -> None:
+        """Send a notice. Raises Refused."""
+        await self._await_turn(receiver.url)
+        if self._clock.monotonic_ms() < self._paused_until_ms.get(receiver.url, -math.inf):
+            raise Refused("the receiver asked for a pause with Retry-After; the notice is sent when that ends")
+        status, retry_after = await _post(receiver, body)
+        if 200 <= status < 300:
+            return
+        pause_s = min(_pause_s(retry_after, self._clock.wall_ms()), MAX_PAUSE_S)
+        self._paused_until_ms[receiver.url] = self._clock.monotonic_ms() + pause_s * 1_000
+        raise Refused(f"the receiver responded with status {status}{_remedy(status)}")
+
+    async def _await_turn(self, url: URL) -> None:
+        now_ms = self._clock.monotonic_ms()
+        self._next_turn_ms = {other: at_ms for other, at_ms in self._next_turn_ms.items() if at_ms > now_ms}
+        self._paused_until_ms = {other: at_ms for other, at_ms in self._paused_until_ms.items() if at_ms > now_ms}
+        turn_ms = self._next_turn_ms.get(url, now_ms)
+        self._next_turn_ms[url] = turn_ms + self._pace_ms
+        await asyncio.sleep((turn_ms - now_ms) / 1_000)
+
+
+def _pause_s(retry_after: str, now_ms: int) -> float:
+    """Convert a Retry-After header, which is a number of seconds or a date. Return 0 if it is neither."""
+    try:
+        seconds = float(retry_after)
+    except ValueError:
+        try:
+            date = parsedate_to_datetime(retry_after)
+        except (ValueError, OverflowError):
+            return 0
+        seconds = date.replace(tzinfo=date.tzinfo or UTC).timestamp() - now_ms / 1_000
+    return max(0, seconds)
+
+
+def _remedy(status: int) -> str:
+    if status < 400:
+        return "; redirects are not followed"
+    if status < 429:
+        return "; check the url, authorization and format in its Secret"
+    return ""
+
+
+async def _post(receiver: Receiver, body: Mapping[str, Any]) -> tuple[int, str]:
+    """Return the status and the Retry-After header of the response. Raises Refused."""
     headers = {"Authorization": receiver.authorization} if receiver.authorization else {}
     try:
         async with (
@@ -65,29 +126,34 @@ async def post(receiver: Receiver, body: Mapping[str, Any]) -> None:
                 receiver.url, json=body, headers=headers, allow_redirects=False, proxy=proxy_for(str(receiver.url))
             ) as response,
         ):
-            status = response.status
+            return response.status, response.headers.get("Retry-After", "")
     except (aiohttp.ClientError, OSError, ValueError) as error:
         causes = (cause for kind, cause in _CAUSES if isinstance(error, kind))
         raise Refused(next(causes, f"the request failed with {type(error).__name__}")) from None
-    if not 200 <= status < 300:
-        remedy = "redirects are not followed" if status < 400 else "check the url and authorization in its Secret"
-        raise Refused(f"the receiver responded with status {status}" + ("" if status >= 429 else f"; {remedy}"))
 
 
 def _read(directory: Path) -> dict[str, bytes]:
     try:
-        return {name: path.read_bytes() for name in ("url", "authorization") if (path := directory / name).exists()}
+        return {
+            name: path.read_bytes()
+            for name in ("url", "authorization", "format")
+            if (path := directory / name).exists()
+        }
     except OSError as error:
         raise Refused(f"cannot read the chart's Secret: {error.strerror}") from None
 
 
 def _parse(values: Mapping[str, bytes], source: str) -> Receiver:
     try:
+        body_format = Format(values.get("format", b"").decode("utf-8-sig").strip() or Format.JSON)
+    except ValueError:
+        raise Refused(f"the key format of {source} must be one of {', '.join(Format)}") from None
+    try:
         url = URL(values.get("url", b"").decode("utf-8-sig").strip())
         authorization = values.get("authorization", b"").decode("utf-8-sig").strip()
         check_header("Authorization", authorization)
         if url.scheme in ("http", "https") and url.host and url.port and not (authorization and url.user):
-            return Receiver(url, authorization)
+            return Receiver(url, authorization, body_format)
     except ValueError:
         pass
     raise Refused(

@@ -56,7 +56,7 @@ class Context:
         self.statuses = StatusWriter(api, clock)
         self.registry = Registry()
         self.managed_pools = ManagedPools(settings, api, brokers, self.registry, clock, self.events)
-        self.notices = Notices(settings, api, clock, telemetry)
+        self.notices = Notices(settings, api, brokers, clock, telemetry)
         self.log = structlog.get_logger("anvilmq.operator")
         self.expansion_rejected: dict[str, ExpansionBackoff] = {}
         """The most recent rejected volume expansion in each namespace."""

@@ -5,22 +5,27 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import defaultdict
-from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
+import msgspec
 import structlog
+from msgspec.structs import replace
 
+from anvilmq import errors
 from anvilmq_operator import model
-from anvilmq_operator.clients import receivers
+from anvilmq_operator.clients import notice_runs, receivers
 from anvilmq_operator.clients.kube import Kube
+from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.clock import Clock
 from anvilmq_operator.errors import KubeError
+from anvilmq_operator.plan import notice_bodies, notice_subjects
 from anvilmq_operator.plan import notices as plan
-from anvilmq_operator.plan.notices import Change, Subject
+from anvilmq_operator.plan.notice_subjects import Health, Problem, Subject
+from anvilmq_operator.plan.notices import Change, Record, Topic
 from anvilmq_operator.settings import Settings
 from anvilmq_operator.telemetry import Telemetry
-from anvilmq_proto.v1 import types_pb2
+from anvilmq_proto.v1 import system_service_pb2
 
 _KINDS: Final = (model.BROKER, model.JOB_SCHEDULER, model.FLOW_RUN, model.FLOW_TEMPLATE)
 _MAX_BACKOFF: Final = 5
@@ -30,31 +35,52 @@ log: Final = structlog.get_logger("anvilmq.operator")
 
 
 @dataclass
+class _Followed:
+    """A resource that exists.
+
+    Attributes:
+        record: Its `status.notice`. That is read from the status only once, because watch events lag.
+        saved: The record that its status has.
+    """
+
+    subject: Subject
+    record: Record
+    saved: Record
+
+
+@dataclass
 class _Namespace:
     """The notices of one namespace.
 
     Attributes:
-        records: Each resource's `status.notice`. It is read from the status only once, because watch events lag.
-        pending: The changes to send. One stays here even if its problem ends or its resource is deleted.
-        unsaved: The resources whose record has yet to be written to their status.
+        pending: The changes to send. A problem stays here even if it ends or its resource is deleted.
+        next_search_ms: When to look for stuck runs again.
     """
 
-    subjects: dict[model.Key, Subject] = field(default_factory=dict)
-    records: dict[model.Key, dict[str, Any]] = field(default_factory=dict)
-    pending: dict[model.Key, Change] = field(default_factory=dict)
-    unsaved: dict[model.Key, None] = field(default_factory=dict)
+    resources: dict[model.Key, _Followed] = field(default_factory=dict)
+    pending: dict[tuple[model.Key, Topic], Change] = field(default_factory=dict)
     next_request_ms: float = -math.inf
+    next_search_ms: float = -math.inf
     refusals: int = 0
     lacks_receiver: bool = False
+
+    def find(self, key: model.Key, uid: str) -> _Followed | None:
+        followed = self.resources.get(key)
+        return followed if followed is not None and followed.subject.uid == uid else None
 
 
 class Notices:
     """Follows the health of resources, and reports its changes."""
 
-    def __init__(self, settings: Settings, kube: Kube, clock: Clock, telemetry: Telemetry) -> None:
-        self._settings, self._kube, self._clock, self._telemetry = settings, kube, clock, telemetry
-        self.is_enabled = bool(settings.notice_secret or settings.notice_hosts)
+    def __init__(self, settings: Settings, kube: Kube, brokers: Brokers, clock: Clock, telemetry: Telemetry) -> None:
+        self._settings = settings
+        self._kube = kube
+        self._brokers = brokers
+        self._clock = clock
+        self._telemetry = telemetry
+        self._sender = receivers.Sender(clock, settings.notice_interval_seconds)
         self._namespaces: defaultdict[str, _Namespace] = defaultdict(_Namespace)
+        self.is_enabled = bool(settings.notice_secret or settings.notice_hosts)
 
     def observe(self, resource: model.Resource) -> None:
         """Record a resource's current state."""
@@ -62,35 +88,38 @@ class Notices:
         if key.kind not in _KINDS or not (self.is_enabled or key.kind == model.BROKER):
             return
         state = self._namespaces[key.namespace]
-        if key not in state.subjects or state.subjects[key].uid != resource.uid:
-            state.subjects[key], state.records[key] = Subject(key, resource.uid), dict(resource.notice)
-        if key.kind == model.FLOW_TEMPLATE:
-            if not resource.status.get("lastRun"):
-                state.records[key].setdefault("count", 0)  # No run has finished yet, so every failure will be news.
-        else:
-            state.subjects[key] = plan.subject_of(resource)
-            self._examine(state, state.subjects[key])
+        followed = state.find(key, resource.uid)
+        if followed is None:
+            record = msgspec.convert(resource.notice, Record)
+            followed = _Followed(Subject(key, resource.uid), record, saved=record)
+            state.resources[key] = followed
+        followed.subject = replace(followed.subject, reading=notice_subjects.read(resource))
+        if followed.record.count is None and not followed.subject.reading.has_finished_runs:
+            _assume_count(followed, 0)
+        self._examine(state, followed)
 
-    def observe_runs(self, key: model.Key, uid: str, runs: types_pb2.LastRun) -> None:
-        """Record the broker's count of a template's failed runs."""
+    def observe_runs(self, key: model.Key, definition: system_service_pb2.Definition) -> None:
+        """Record the broker's count of the failed runs of a scheduler or template."""
         state = self._namespaces.get(key.namespace)
-        if state is None or key not in state.subjects or state.subjects[key].uid != uid:
+        followed = state.find(key, definition.owner.uid) if state else None
+        if state is None or followed is None:
             return
-        state.subjects[key] = subject = plan.subject_of_template(key, uid, runs)
-        self._examine(state, subject)
-        if key not in state.pending:
-            state.records[key]["count"] = subject.count  # The next notice counts only later failures.
+        followed.subject = notice_subjects.with_failures(followed.subject, definition)
+        self._examine(state, followed)
+        if (key, Topic.FAILED_RUNS) not in state.pending:
+            failure = followed.subject.other_failure
+            _assume_count(followed, failure.count if failure else 0)
 
     def forget(self, key: model.Key, uid: str) -> None:
         """Stop following a deleted resource."""
         state = self._namespaces.get(key.namespace)
-        if state is not None and key in state.subjects and state.subjects[key].uid == uid:
-            del state.subjects[key], state.records[key]
+        if state is not None and state.find(key, uid) is not None:
+            del state.resources[key]
 
     def is_pending(self, key: model.Key) -> bool:
-        """Return whether a notice about this resource has yet to be sent."""
+        """Return whether a notice about this resource's failed run has yet to be sent."""
         state = self._namespaces.get(key.namespace)
-        return state is not None and key in state.pending and not state.lacks_receiver
+        return state is not None and (key, Topic.FAILED_RUNS) in state.pending and not state.lacks_receiver
 
     async def run(self) -> None:
         """Send notices until cancelled."""
@@ -105,39 +134,74 @@ class Notices:
 
     async def send(self, namespace: str) -> None:
         """Send one notice with all of a namespace's changes, if it has any and a request is due."""
-        state, now_ms = self._namespaces[namespace], self._clock.wall_ms()
+        state = self._namespaces[namespace]
         if self._clock.monotonic_ms() < state.next_request_ms:
             return
-        for key, change in list(state.pending.items()):
-            if key not in state.subjects and now_ms - change.subject.since_ms > plan.MAX_AGE_MS:
-                del state.pending[key]
-        for subject in state.subjects.values():
-            self._examine(state, subject)
+        await self._find_stuck_runs(namespace, state)
+        for (key, topic), change in list(state.pending.items()):
+            if key not in state.resources and self._clock.wall_ms() - change.at_ms > plan.MAX_AGE_MS:
+                del state.pending[key, topic]
+        for followed in state.resources.values():
+            self._examine(state, followed)
         if state.pending:
-            await self._deliver(namespace, state, list(state.pending.values()))
-        elif state.refusals or not state.subjects:
+            await self._deliver(namespace, state)
+        elif state.refusals or not state.resources:
             self._set_error(namespace, state, "")
-        if state.unsaved:
-            await self._save(state)
-        if not (state.subjects or state.pending):
+        await self._save(state)
+        if not (state.resources or state.pending):
             del self._namespaces[namespace]
 
-    def _examine(self, state: _Namespace, subject: Subject) -> None:
-        key, settle_ms = subject.key, self._settings.notice_settle_seconds * 1_000
-        broker = state.subjects.get(_broker_key(key.namespace))
-        change = plan.change_of(subject, state.records[key], broker, self._clock.wall_ms(), settle_ms)
-        if change is not None and (self.is_enabled or change.reason == plan.TEST):
-            state.pending[key] = change
-        elif subject.problem and key in state.pending and not state.pending[key].is_problem:
-            del state.pending[key]  # The recovery has not lasted.
-
-    async def _deliver(self, namespace: str, state: _Namespace, changes: list[Change]) -> None:
-        error, receiver = "", None
+    async def _find_stuck_runs(self, namespace: str, state: _Namespace) -> None:
+        """Update the stuck run of each template and FlowRun. A scheduler's conditions already show its own."""
+        broker = state.resources.get(_broker_key(namespace))
+        is_up = broker is not None and broker.subject.reading.health is Health.HEALTHY
+        if not is_up or self._clock.monotonic_ms() < state.next_search_ms:
+            return
+        state.next_search_ms = self._clock.monotonic_ms() + self._settings.notice_interval_seconds * 1_000
+        owners = [one for key, one in state.resources.items() if key.kind in (model.FLOW_RUN, model.FLOW_TEMPLATE)]
+        if not owners:
+            return
+        flow_runs = {one.subject.reading.flow_id: one.subject.key for one in owners if one.subject.reading.flow_id}
         try:
-            if (receiver := await receivers.find(self._kube, self._settings, namespace)) is not None:
-                await receivers.post(receiver, plan.body(namespace, changes, with_errors=self._settings.notice_errors))
-                self._telemetry.notices.labels("sent").inc()
-            elif any(change.reason == plan.TEST for change in changes):
+            stuck_runs = await notice_runs.find_stuck(self._brokers, namespace, flow_runs)
+        except errors.AnvilError as error:
+            log.info("broker_silent", namespace=namespace, error=str(error))
+            return
+        for followed in owners:
+            subject = followed.subject
+            stuck = _stuck_problem(stuck_runs.get(subject.key), subject.stuck, self._clock.wall_ms())
+            followed.subject = replace(subject, stuck=stuck, is_stuck_known=True)
+
+    def _examine(self, state: _Namespace, followed: _Followed) -> None:
+        """Bring the pending changes of a resource up to date."""
+        subject = followed.subject
+        broker = state.resources.get(_broker_key(subject.key.namespace))
+        situation = plan.Situation(
+            broker.subject if broker else None,
+            self._clock.wall_ms(),
+            settle_ms=self._settings.notice_settle_seconds * 1_000,
+            repeat_ms=self._settings.notice_repeat_seconds * 1_000,
+        )
+        followed.record = plan.updated_silently(subject, followed.record, situation)
+        for topic in Topic:
+            if not self.is_enabled and topic is not Topic.TEST:
+                continue
+            change = plan.change_of(topic, subject, followed.record, situation)
+            earlier = state.pending.get((subject.key, topic))
+            if change is not None:
+                state.pending[subject.key, topic] = change
+            elif earlier is not None and (earlier.reason == plan.RECOVERED or earlier.is_repeat):
+                del state.pending[subject.key, topic]  # It is no longer true.
+
+    async def _deliver(self, namespace: str, state: _Namespace) -> None:
+        changes = notice_bodies.by_priority(state.pending.values())
+        error = ""
+        receiver = None
+        try:
+            receiver = await receivers.find(self._kube, self._settings, namespace)
+            if receiver is not None:
+                await self._post(namespace, receiver, changes)
+            elif any(change.topic is Topic.TEST for change in changes):
                 error = _NO_RECEIVER
         except receivers.Refused as refusal:
             error = str(refusal)
@@ -145,14 +209,32 @@ class Notices:
         self._set_error(namespace, state, error)
         factor = min(2 ** max(0, state.refusals - 1), _MAX_BACKOFF)
         state.next_request_ms = self._clock.monotonic_ms() + self._settings.notice_interval_seconds * 1_000 * factor
-        # Recoveries are saved first, because an outdated record of a problem would hide its return.
-        for change in () if error else sorted(changes, key=lambda one: one.is_problem):
-            key = change.subject.key
-            # The resource may have changed during the request. The next examination finds whatever is still news.
-            if (latest := state.pending.get(key)) is not None and latest.record == change.record:
-                del state.pending[key]
-            if receiver is not None:
-                self._record(state, change.subject, change.record)
+        if error:
+            return
+        for change in changes:
+            subject = change.subject
+            followed = state.find(subject.key, subject.uid)
+            # Whatever changed during the request stays pending, or is found by examining the resource again.
+            latest = state.pending.get((subject.key, change.topic))
+            if latest is not None and (latest.reason, latest.at_ms) == (change.reason, change.at_ms):
+                del state.pending[subject.key, change.topic]
+            if followed is not None and receiver is not None:
+                followed.record = replace(followed.record, **change.updates)
+                self._examine(state, followed)
+
+    async def _post(self, namespace: str, receiver: receivers.Receiver, changes: list[Change]) -> None:
+        settings = self._settings
+        run_ids = [change.run_id for change in changes[: notice_bodies.MAX_LISTED] if change.run_id]
+        notice = notice_bodies.Notice(
+            namespace,
+            changes,
+            await notice_runs.describe(self._brokers, namespace, run_ids),
+            cluster=settings.notice_cluster,
+            dashboard_url=settings.notice_dashboard_url,
+            with_errors=settings.notice_errors,
+        )
+        await self._sender.post(receiver, notice_bodies.body(notice, receiver.format))
+        self._telemetry.notices.labels("sent").inc()
 
     def _set_error(self, namespace: str, state: _Namespace, error: str) -> None:
         state.refusals = state.refusals + 1 if error else 0
@@ -162,26 +244,39 @@ class Notices:
             log.warning("notice_not_sent", namespace=namespace, error=error)
         else:
             self._telemetry.notices_failing.remove(namespace)
-        if (broker := state.subjects.get(key := _broker_key(namespace))) and state.records[key].get(
-            "error", ""
-        ) != error:
-            self._record(state, broker, {"error": error})
-
-    def _record(self, state: _Namespace, subject: Subject, fields: Mapping[str, Any]) -> None:
-        if subject.key in state.subjects and state.subjects[subject.key].uid == subject.uid:
-            state.records[subject.key] |= fields
-            state.unsaved[subject.key] = None
+        broker = state.resources.get(_broker_key(namespace))
+        if broker is not None:
+            broker.record = replace(broker.record, error=error)
 
     async def _save(self, state: _Namespace) -> None:
-        for key in list(state.unsaved):
+        unsaved = [followed for followed in state.resources.values() if followed.record != followed.saved]
+        # Recoveries are saved first, because an outdated record of a problem would hide its return.
+        for followed in sorted(unsaved, key=lambda one: bool(one.record.reasons)):
+            key = followed.subject.key
+            record = followed.record
+            # An empty value removes the field.
+            fields = dict.fromkeys(msgspec.to_builtins(followed.saved)) | msgspec.to_builtins(record)
             try:
-                if key in state.subjects:
-                    await self._kube.save_notice(key, state.subjects[key].uid, state.records[key])
+                await self._kube.save_notice(key, followed.subject.uid, fields)
             except KubeError as error:
                 if not (error.is_not_found or error.is_conflict or error.is_invalid):
                     log.warning("notice_not_recorded", namespace=key.namespace, name=key.name, error=str(error))
                     return
-            del state.unsaved[key]
+            followed.saved = record
+
+
+def _assume_count(followed: _Followed, count: int) -> None:
+    """Set the count after which failures are news. That alone is not worth a write of the status."""
+    followed.record = replace(followed.record, count=count)
+    followed.saved = replace(followed.saved, count=count)
+
+
+def _stuck_problem(run: notice_runs.StuckRun | None, previous: Problem | None, now_ms: int) -> Problem | None:
+    """Describe a stuck run. The settling time starts again with each run, so a slow queue is not reported."""
+    if run is None:
+        return None
+    since_ms = previous.since_ms if previous is not None and previous.run_id == run.flow_id else now_ms
+    return Problem(str(run.cause.reason), since_ms, run.cause.message, must_settle=True, run_id=run.flow_id)
 
 
 def _broker_key(namespace: str) -> model.Key:

@@ -122,8 +122,6 @@ class Resync:
             # cleaned up.
             owned = listed.get(key, [])
             owned.sort(key=lambda definition: definition.owner.uid == entry.uid)
-            if owned and key.kind == model.FLOW_TEMPLATE:
-                ctx.notices.observe_runs(key, owned[-1].owner.uid, owned[-1].last_run)
             stored = stored_of(owned.pop(), pooled) if owned else None
             if stored is not None and can_inspect:
                 try:
@@ -224,7 +222,9 @@ class Resync:
         stored: dict[model.Key, list[system_service_pb2.Definition]] = {}
         for item in await self._ctx.brokers.definitions(namespace, owner_namespace=namespace):
             if item.owner.manager and (kind := KINDS.get(item.type)) is not None:
-                stored.setdefault(model.Key(kind, namespace, item.owner.name), []).append(item)
+                key = model.Key(kind, namespace, item.owner.name)
+                stored.setdefault(key, []).append(item)
+                self._ctx.notices.observe_runs(key, item)
         return stored
 
     async def _sweep(self, namespace: str, key: model.Key, stored: system_service_pb2.Definition) -> None:

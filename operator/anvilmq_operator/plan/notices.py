@@ -1,163 +1,211 @@
-"""Decides which changes need a notice, and builds its body.
+"""Decides what is news about a resource. The operator's DESIGN.md describes these rules.
 
-A resource's `status.notice` records what was last reported. Comparing that with its conditions gives the same changes
-after a restart of the operator.
+A resource's `status.notice` records what was last reported. Comparing that with its current state gives the same
+changes after a restart of the operator.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping
+from enum import Enum, auto
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
-from anvilmq.tooling.proto_values import enum_name
 from anvilmq_operator import conditions, model
-from anvilmq_operator.reasons import Condition, Reason, Status
-from anvilmq_proto.v1 import types_pb2
+from anvilmq_operator.plan.notice_subjects import Failure, Health, Problem, Subject
+from anvilmq_operator.reasons import Reason
 
 MAX_AGE_MS: Final = 3_600_000
 """A run that failed longer ago than this is not news."""
-MAX_LISTED: Final = 20
 TEST: Final = "Test"
-_RECOVERED: Final = "Recovered"
-_INTENDED: Final = (Reason.RUN_CANCELLED, Reason.CANCELLED, Reason.AWAITING_SLOT)
-"""These follow from a user's own action or limit, so they need no notice."""
+RECOVERED: Final = "Recovered"
+_NO_BROKER: Final = (Reason.BROKER_MISSING, Reason.BROKER_REQUIRED)
+_STUCK: Final = (Reason.NO_WORKER, Reason.RUN_BLOCKED)
 
 
-class Subject(msgspec.Struct, frozen=True):
-    """The health of a resource.
+class Topic(Enum):
+    """An independent kind of news. A resource has at most one unsent change for each."""
+
+    TEST = auto()
+    HEALTH = auto()
+    FAILED_RUNS = auto()
+
+
+class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The value of `status.notice`.
 
     Attributes:
-        problem: The reason for a problem. It is empty if the resource is healthy, and None if that is not known.
-        since_ms: When the resource reached this state.
-        run: Identifies one failure of a FlowRun, or is the ID of a template's last failed flow.
-        count: The number of a template's failed runs.
-        test: The value of a Broker's annotation that asks for a test notice.
+        reasons: The problems that have been reported since the last recovery.
+        time: When the latest of them was reported or repeated.
+        failure: The mark of the latest failed run of a scheduler that those reports cover.
+        run: The mark of the latest failure that was reported under FAILED_RUNS.
+        count: The broker's count of such failures at that time, if it is known.
+        test: The annotation for which a Broker's test notice was sent.
+        error: Why the notices of a Broker's namespace cannot be sent.
     """
 
-    key: model.Key
-    uid: str
-    problem: str | None = None
-    since_ms: int = 0
-    message: str = ""
+    reasons: tuple[str, ...] = ()
+    time: str = ""
+    failure: str = ""
     run: str = ""
-    count: int = 0
+    count: int | None = None
     test: str = ""
+    error: str = ""
+
+
+class Situation(msgspec.Struct, frozen=True):
+    """The inputs of the rules that are the same for a whole namespace.
+
+    Attributes:
+        settle_ms: How long a problem that is often brief, or a scheduler's recovery, must last to be reported.
+        repeat_ms: The interval at which a lasting problem is repeated, or 0 to report it once.
+    """
+
+    broker: Subject | None
+    now_ms: int
+    settle_ms: float
+    repeat_ms: float
+
+    def has_settled(self, since_ms: int) -> bool:
+        return self.now_ms - since_ms >= self.settle_ms
 
 
 class Change(msgspec.Struct, frozen=True):
-    """An entry of a notice. `record` has the fields of `status.notice` to write once it has been sent."""
+    """An entry of a notice.
+
+    Attributes:
+        updates: The fields of the Record to write once it has been sent.
+        count: The number of new failed runs.
+    """
 
     subject: Subject
+    topic: Topic
     reason: str
-    record: Mapping[str, Any]
+    at_ms: int
+    updates: Mapping[str, Any]
+    message: str = ""
+    run_id: str = ""
     count: int = 1
+    is_repeat: bool = False
 
     @property
     def is_problem(self) -> bool:
-        return self.reason not in (_RECOVERED, TEST)
+        return self.reason not in (RECOVERED, TEST)
 
 
-def subject_of(resource: model.Resource) -> Subject:
-    """Summarize a Broker, a JobScheduler or a FlowRun."""
-    kind, status = resource.key.kind, resource.status
-    main = {model.BROKER: Condition.READY, model.JOB_SCHEDULER: Condition.RUNS_HEALTHY}.get(kind, Condition.SUCCEEDED)
-    condition, overdue = conditions.find(status, main), conditions.find(status, Condition.OVERDUE)
-    reason = condition.get("reason", "")
-    is_bad = condition.get("status") == Status.FALSE and reason not in _INTENDED
-    if not is_bad and overdue.get("status") == Status.TRUE:
-        condition, reason, is_bad = overdue, Reason.OVERDUE, True
-    is_good = condition.get("status") == Status.TRUE or reason == Reason.NO_RESULT
-    problem = str(reason) if is_bad else "" if is_good else None
-    time = status.get("completionTime") or condition.get("lastTransitionTime", "")
-    return Subject(
-        resource.key,
-        resource.uid,
-        None if kind == model.BROKER and resource.spec.get("suspend") else problem,
-        conditions.parse_ms(time) or 0,
-        condition.get("message", ""),
-        run=time if kind == model.FLOW_RUN else "",
-        test=resource.annotations.get(model.TEST_NOTICE, "")[:64] if kind == model.BROKER else "",
+def change_of(topic: Topic, subject: Subject, record: Record, situation: Situation) -> Change | None:
+    """Return the news about a resource under one topic."""
+    return _RULES[topic](subject, record, situation)
+
+
+def updated_silently(subject: Subject, record: Record, situation: Situation) -> Record:
+    """Return a scheduler's record after the changes that need no notice."""
+    if Reason.RUN_FAILED not in record.reasons:
+        return record
+    failure = subject.scheduled_failure
+    has_settled = failure is None or situation.has_settled(failure.at_ms)
+    if subject.reading.health is not Health.HEALTHY and subject.reading.runs_succeed and has_settled:
+        # Something else prevents a recovery, and must not hide the next failure.
+        return replace(record, reasons=tuple(reason for reason in record.reasons if reason != Reason.RUN_FAILED))
+    if failure is not None:
+        return replace(record, failure=failure.mark)  # The notice that was sent covers this failure too.
+    return record
+
+
+def _test(subject: Subject, record: Record, _situation: Situation) -> Change | None:
+    requested = subject.reading.test
+    if not requested or requested == record.test:
+        return None
+    return Change(subject, Topic.TEST, TEST, subject.reading.since_ms, {"test": requested})
+
+
+def _failed_runs(subject: Subject, record: Record, situation: Situation) -> Change | None:
+    failure = subject.reading.failure or subject.other_failure
+    if failure is None or not _is_news(failure, record.run, situation):
+        return None
+    # Without a recorded count, the earlier failures may be old. A restore can also lower the count.
+    count = 1 if record.count is None else max(1, failure.count - record.count)
+    updates = {"run": failure.mark, "count": failure.count}
+    return Change(
+        subject, Topic.FAILED_RUNS, failure.reason, failure.at_ms, updates, failure.message, failure.run_id, count
     )
 
 
-def subject_of_template(key: model.Key, uid: str, runs: types_pb2.LastRun) -> Subject:
-    """Summarize the failed runs of a template that no FlowRun or scheduler started."""
-    reason = enum_name(types_pb2.FinishReason, runs.failed_reason) if runs.failed_count else None
-    return Subject(key, uid, reason, runs.failed_at_ms, run=runs.failed_flow_id, count=runs.failed_count)
+def _is_news(failure: Failure, reported_mark: str, situation: Situation) -> bool:
+    return failure.mark != reported_mark and situation.now_ms - failure.at_ms <= MAX_AGE_MS
 
 
-def change_of(
-    subject: Subject, reported: Mapping[str, Any], broker: Subject | None, now_ms: int, settle_ms: float
-) -> Change | None:
-    """Return what is news about a resource.
-
-    Args:
-        reported: The resource's `status.notice`.
-        broker: The Broker of its namespace.
-        settle_ms: How long a broker must be down, or a scheduler healthy, before that is reported.
-    """
-    kind, problem, reasons = subject.key.kind, subject.problem, reported.get("reasons", [])
-    has_settled = now_ms - subject.since_ms >= settle_ms
-    if subject.test and subject.test != reported.get("test"):
-        return Change(subject, TEST, {"test": subject.test})
-    if kind in (model.FLOW_RUN, model.FLOW_TEMPLATE):
-        return _failed_run(subject, reported) if problem and now_ms - subject.since_ms <= MAX_AGE_MS else None
-    if problem == "" and reasons and (has_settled or kind == model.BROKER):
-        return Change(subject, _RECOVERED, {"reasons": []})
-    if not problem or problem in reasons:
-        return None
-    if kind == model.BROKER:
-        is_news = has_settled and not reasons
-    else:
-        # After an outage, workers must reconnect and missed runs must finish. The Broker's own notice covers that time.
-        is_up = broker is not None and broker.problem == "" and now_ms - broker.since_ms >= settle_ms
-        is_news = is_up or problem == Reason.RUN_FAILED
-    return Change(subject, problem, {"reasons": [*reasons, problem]}) if is_news else None
+def _health(subject: Subject, record: Record, situation: Situation) -> Change | None:
+    problems = [problem for problem in _problems(subject, record, situation) if _is_due(subject, problem, situation)]
+    for problem in problems:
+        # A broker's outage goes through several reasons, but is one problem.
+        is_same_outage = subject.key.kind == model.BROKER and bool(record.reasons)
+        if problem.reason not in record.reasons and not is_same_outage:
+            return _report(subject, problem, record, situation)
+    if problems and _is_repeat_due(record, situation):
+        return replace(_report(subject, problems[0], record, situation), is_repeat=True)
+    if record.reasons and _has_recovered(subject, record, situation):
+        # Writing the mark again keeps a run that fails during the request from counting as reported.
+        updates = {"reasons": (), "time": "", "failure": record.failure}
+        return Change(subject, Topic.HEALTH, RECOVERED, subject.reading.since_ms, updates)
+    return None
 
 
-def _failed_run(subject: Subject, reported: Mapping[str, Any]) -> Change | None:
-    mark = f"{subject.run} {subject.count}" if subject.count else subject.run
-    if reported.get("run") == mark:
-        return None
-    # Without a record, the earlier failures may be old. A restore can also lower the count.
-    count = max(1, subject.count - reported.get("count", subject.count))
-    return Change(subject, subject.problem or "", {"run": mark, "count": subject.count}, count)
+def _problems(subject: Subject, record: Record, situation: Situation) -> list[Problem]:
+    """Return the current problems, and a scheduler's unreported failure even if a success has followed it."""
+    problems = list(subject.problems)
+    failure = subject.scheduled_failure
+    if failure is None:
+        return problems
+    for index, problem in enumerate(problems):
+        if problem.reason == Reason.RUN_FAILED:
+            problems[index] = replace(problem, run_id=failure.run_id)
+            return problems
+    if _is_news(failure, record.failure, situation):
+        problems.append(Problem(failure.reason, failure.at_ms, run_id=failure.run_id))
+    return problems
 
 
-def body(namespace: str, changes: Sequence[Change], *, with_errors: bool) -> dict[str, Any]:
-    """Build a notice. Its text has only names and reasons, so a job's output cannot become a mention or a link."""
-    ordered = sorted(
-        changes, key=lambda one: (one.subject.key.kind != model.BROKER, not one.is_problem, one.subject.key)
-    )
-    listed, omitted = ordered[:MAX_LISTED], max(0, len(ordered) - MAX_LISTED)
-    lines = [f"AnvilMQ in namespace `{namespace}`:", *map(_line, listed)]
-    if omitted:
-        lines.append(f"There are {omitted} more changes. Run `kubectl get jobschedulers,flowruns -n {namespace}`.")
-    entries = [_entry(change, with_errors=with_errors) for change in listed]
-    return {"text": "\n".join(lines), "namespace": namespace, "changes": entries, "omitted": omitted}
+def _is_due(subject: Subject, problem: Problem, situation: Situation) -> bool:
+    if problem.must_settle and not situation.has_settled(problem.since_ms):
+        return False
+    if subject.key.kind == model.BROKER or problem.reason == Reason.RUN_FAILED:
+        return True
+    if situation.broker is None:
+        return problem.reason in _NO_BROKER
+    # After an outage, workers must reconnect and missed runs must finish. The Broker's own notice covers that time.
+    broker = situation.broker.reading
+    return broker.health is Health.HEALTHY and situation.has_settled(broker.since_ms)
 
 
-def _line(change: Change) -> str:
-    key, reason = change.subject.key, change.reason
-    if not change.is_problem:
-        return "This is a test notice." if reason == TEST else f"{key.kind} `{key.name}` has recovered."
-    problem, command = "is unhealthy", f"describe {key.kind.lower()} {key.name}"
-    if key.kind == model.BROKER:
-        problem, command = "is not ready", "anvilmq status"
-    elif key.kind == model.FLOW_RUN:
-        problem = "has failed"
-    elif key.kind == model.FLOW_TEMPLATE:
-        problem = f"has {change.count} new failed runs" if change.count > 1 else "has a failed run"
-        command = f"anvilmq flow get {change.subject.run}"
-    return f"{key.kind} `{key.name}` {problem} ({reason}). Run `kubectl {command} -n {key.namespace}`."
+def _is_repeat_due(record: Record, situation: Situation) -> bool:
+    reported_ms = conditions.parse_ms(record.time) or 0
+    return 0 < situation.repeat_ms <= situation.now_ms - reported_ms
 
 
-def _entry(change: Change, *, with_errors: bool) -> dict[str, Any]:
-    subject = change.subject
-    entry: dict[str, Any] = {"kind": subject.key.kind, "name": subject.key.name, "reason": change.reason}
-    entry |= {"isProblem": change.is_problem, "time": conditions.rfc3339(subject.since_ms)}
-    if subject.key.kind == model.FLOW_TEMPLATE:
-        entry |= {"flowId": subject.run, "count": change.count}
-    return entry | ({"error": subject.message} if with_errors and change.is_problem and subject.message else {})
+def _report(subject: Subject, problem: Problem, record: Record, situation: Situation) -> Change:
+    updates: dict[str, Any] = {"time": conditions.rfc3339(situation.now_ms)}
+    if problem.reason not in record.reasons:
+        updates["reasons"] = (*record.reasons, problem.reason)
+    if problem.reason == Reason.RUN_FAILED and subject.scheduled_failure is not None:
+        updates["failure"] = subject.scheduled_failure.mark
+    return Change(subject, Topic.HEALTH, problem.reason, problem.since_ms, updates, problem.message, problem.run_id)
+
+
+def _has_recovered(subject: Subject, record: Record, situation: Situation) -> bool:
+    if subject.reading.health is not Health.HEALTHY or subject.stuck is not None:
+        return False
+    if subject.key.kind != model.JOB_SCHEDULER:
+        was_stuck = any(reason in _STUCK for reason in record.reasons)
+        return subject.is_stuck_known or not was_stuck
+    failed_ms = subject.scheduled_failure.at_ms if subject.scheduled_failure else 0
+    return situation.has_settled(max(subject.reading.since_ms, failed_ms))
+
+
+_RULES: Final[Mapping[Topic, Callable[[Subject, Record, Situation], Change | None]]] = {
+    Topic.TEST: _test,
+    Topic.HEALTH: _health,
+    Topic.FAILED_RUNS: _failed_runs,
+}

@@ -107,7 +107,9 @@ async def test_operator_reports_a_field_that_the_released_dashboard_would_ignore
 
 async def test_template_warns_of_missing_notices_until_the_broker_is_upgraded(harness):
     ctx = harness.ctx
-    ctx.notices = Notices(replace(ctx.settings, notice_hosts=("localhost",)), ctx.kube, ctx.clock, ctx.telemetry)
+    ctx.notices = Notices(
+        replace(ctx.settings, notice_hosts=("localhost",)), ctx.kube, ctx.brokers, ctx.clock, ctx.telemetry
+    )
     await apply(harness, "FlowTemplate", manifests.template("quiet", {"name": "only", "job": JOB}))
     (warning,) = harness.status("FlowTemplate", "quiet")["warnings"]
     assert warning.startswith("notices of failed runs that no FlowRun or JobScheduler started need a newer broker")

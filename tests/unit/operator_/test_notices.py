@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from email.utils import formatdate
 from types import SimpleNamespace
 
 import pytest
@@ -9,10 +10,13 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from msgspec.structs import replace
 from structlog.testing import capture_logs
+from yarl import URL
 
 from anvilmq.admin import Admin
 from anvilmq_operator import model
+from anvilmq_operator.clients import receivers
 from anvilmq_operator.controllers.notices import Notices
+from anvilmq_operator.plan.notice_bodies import Format
 from anvilmq_operator.render.tokens import encoded
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
@@ -23,6 +27,8 @@ PATH = "/hooks/T0PSECRET"
 FAIL = {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True, "error": {"message": "<!channel> no such table"}}
 STEPS = [{"name": "load", "job": {"queue": "reports", "name": "load"}}]
 MINUTE_MS = 60_000
+CHRISTMAS_EVE_MS = 1_577_188_800_000
+RUNS_IMPORT = {"schedule": "@manual", "flow": {"templateRef": {"name": "import"}}}
 
 
 class Team:
@@ -43,7 +49,7 @@ class Team:
         """Replace the notices' state with what a new operator reads from the API server."""
         ctx = self.harness.ctx
         settings = replace(ctx.settings, **{"notice_secret": str(self.directory)} | settings)
-        ctx.notices = Notices(settings, ctx.kube, ctx.clock, ctx.telemetry)
+        ctx.notices = Notices(settings, ctx.kube, ctx.brokers, ctx.clock, ctx.telemetry)
         for (kind, _, _), body in self.harness.api.objects.items():
             if kind in model.KINDS:
                 ctx.notices.observe(model.resource(kind, body))
@@ -54,12 +60,25 @@ class Team:
         before = len(self.requests)
         await self.harness.ctx.notices.send("shop")
         await self.harness.settle()
-        return [(one["name"], one["reason"]) for request in self.requests[before:] for one in request.body["changes"]]
+        changes = [change for request in self.requests[before:] for change in request.body.get("changes", ())]
+        return [(change["name"], change["reason"]) for change in changes]
+
+    def last_line(self):
+        return self.requests[-1].body["text"].splitlines()[-1]
+
+    async def trigger(self, outcome, name="nightly", **fields):
+        """Finish a run without letting the operator see it, and return its ID."""
+        run = await self.admin.trigger_scheduler(TriggerSchedulerRequest(name=name, **fields))
+        await work(self.admin, outcome)
+        return run.flow_id or run.job_id
+
+    async def check_health(self):
+        await self.harness.reconciler.resync.check_health("shop")
+        await self.harness.settle(within_s=600)
 
     async def tick(self, outcome, *names):
         for name in names or ["nightly"]:
-            await self.admin.trigger_scheduler(TriggerSchedulerRequest(name=name))
-            await work(self.admin, outcome)
+            await self.trigger(outcome, name)
         await self.harness.reconciler.resync.sync_namespace("shop")
         await self.harness.settle(within_s=600)
 
@@ -104,9 +123,14 @@ async def test_failing_schedule_gives_one_notice_and_a_lasting_recovery_gives_an
     assert await team.after(0) == [("nightly", "RunFailed")]
     [request] = team.requests
     assert (request.path, request.authorization) == (PATH, "Bearer of-the-chart")
+    (change,) = request.body["changes"]
+    assert change["jobId"] == team.harness.status("JobScheduler", "nightly")["lastJobId"]
     assert request.body["text"].splitlines() == [
         "AnvilMQ in namespace `shop`:",
-        "JobScheduler `nightly` is unhealthy (RunFailed). Run `kubectl describe jobscheduler nightly -n shop`.",
+        (
+            f"JobScheduler `nightly` is unhealthy (RunFailed). The run `{change['jobId']}` for {change['date']} failed. "
+            "Run `kubectl describe jobscheduler nightly -n shop`."
+        ),
     ]
     assert "channel" not in str(request.body)
     for outcome in FAIL, COMPLETE, FAIL, COMPLETE:
@@ -140,7 +164,10 @@ async def test_many_failures_share_one_request(team):
         await apply(team.harness, "JobScheduler", make_scheduler(name, schedule="@manual"))
     await team.tick(FAIL, *names)
     assert await team.after(0) == [(name, "RunFailed") for name in names[:20]]
-    assert (team.requests[0].body["omitted"], "3 more changes" in team.requests[0].body["text"]) == (3, True)
+    body = team.requests[0].body
+    assert body["omitted"] == 3
+    assert len(body["text"]) <= 2_000
+    assert team.last_line().startswith(f"There are {23 - body['text'].count('is unhealthy')} more changes.")
     team.restart()
     assert await team.after(2) == []
 
@@ -231,10 +258,9 @@ async def test_template_reports_the_failed_runs_that_nothing_else_started(team):
     for count in 2, 3:
         flow_id = await fail_runs(count)
         assert await team.after(1) == [("import", "child_failed")]
-        assert (
-            team.requests[-1]
-            .body["text"]
-            .endswith(f"has {count} new failed runs (child_failed). Run `kubectl anvilmq flow get {flow_id} -n shop`.")
+        assert team.last_line() == (
+            f"FlowTemplate `import` has {count} new failed runs (child_failed). "
+            f"The run `{flow_id}` failed at step `load`. Run `kubectl anvilmq flow get {flow_id} -n shop`."
         )
         team.restart()
         await resync(team.harness)
@@ -287,3 +313,177 @@ async def test_slow_receiver_delays_no_reconciliation(team):
     assert (team.harness.reason("JobScheduler", "other"), sending.done()) == ("Applied", False)
     team.gate.set()
     await sending
+
+
+async def test_failure_between_two_successes_is_reported_once_even_across_a_restart(team):
+    await team.trigger(COMPLETE)
+    job_id = await team.trigger(FAIL)
+    await team.trigger(COMPLETE)
+    team.restart()
+    await team.check_health()
+    assert await team.after(0) == [("nightly", "RunFailed")]
+    assert team.last_line().endswith(f"Run `kubectl anvilmq job get {job_id} -n shop`.")
+    assert await team.after(4) == []
+    assert await team.after(1.1) == [("nightly", "Recovered")]
+    team.restart()
+    await team.check_health()
+    assert await team.after(10) == []
+
+
+async def test_failed_backfill_names_its_day_and_step_and_never_counts_as_recovered(team):
+    team.restart(notice_cluster="eu-prod", notice_dashboard_url="https://{namespace}.example.com/jobs-ui/")
+    inner = make_graph(STEPS) | {"metadata": {"name": "inner"}}
+    await apply(team.harness, "FlowTemplate", inner)
+    steps = [{"name": "each", "forEach": ["<!channel>"], "template": {"name": "inner"}}]
+    await apply(team.harness, "FlowTemplate", make_graph(steps))
+    await apply(team.harness, "JobScheduler", {"metadata": {"name": "nightly"}, "spec": RUNS_IMPORT})
+    flow_id = await team.trigger(FAIL, tick_at_ms=CHRISTMAS_EVE_MS)
+    await team.check_health()
+    assert await team.after(0) == [("nightly", "BackfillFailed")]
+    assert team.requests[0].body["text"].splitlines() == [
+        "AnvilMQ in namespace `shop` of cluster `eu-prod`:",
+        (
+            f"JobScheduler `nightly` has a failed run (BackfillFailed). The run `{flow_id}` for 2019-12-24 failed at step "
+            f"`each.0.load`. https://shop.example.com/jobs-ui/flows/{flow_id}"
+        ),
+    ]
+    team.restart()
+    await team.check_health()
+    assert await team.after(10) == []
+
+
+async def test_work_with_a_misspelled_template_is_reported_after_the_settling_time(team):
+    await apply(team.harness, "JobScheduler", {"metadata": {"name": "daily"}, "spec": RUNS_IMPORT})
+    await apply(team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]})
+    assert await team.after(4.9) == []
+    assert await team.after(0.2) == [("run-1", "TemplateNotReady"), ("daily", "TemplateNotReady")]
+    team.restart()
+    assert await team.after(10) == []
+    await apply(team.harness, "FlowTemplate", make_graph(STEPS))
+    await resync(team.harness)
+    await work(team.admin, COMPLETE)
+    assert await team.after(1) == [("run-1", "Recovered")]
+    assert await team.after(5) == [("daily", "Recovered")]
+
+
+async def test_runs_without_a_worker_are_reported_under_whatever_started_them(team):
+    await apply(team.harness, "FlowTemplate", make_graph(STEPS))
+    await apply(team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]})
+    direct = await team.admin.run_flow_template(RunFlowTemplateRequest(template="import"))
+    assert await team.after(0) == []
+    assert await team.after(4) == []
+    assert await team.after(1.1) == [("run-1", "NoWorker"), ("import", "NoWorker")]
+    assert f"The run `{direct.flow_id}` cannot progress." in team.last_line()
+    team.restart()
+    assert await team.after(1) == []
+    assert await team.after(6) == []
+    for _ in range(2):
+        await work(team.admin, COMPLETE)
+    assert await team.after(1) == [("run-1", "Recovered"), ("import", "Recovered")]
+
+
+async def test_lasting_hazard_does_not_hide_a_later_failure(team):
+    team.harness.api.put("CronJob", {"metadata": {"name": "nightly"}, "spec": {"schedule": "0 0 * * *"}})
+    imported = make_scheduler(schedule="0 0 1 1 *")
+    await apply(team.harness, "JobScheduler", imported)
+    await team.tick(COMPLETE)
+    assert await team.after(0) == [("nightly", "CronJobActive")]
+    for _ in range(3):
+        await team.tick(FAIL)
+        assert await team.after(1) == [("nightly", "RunFailed")]
+        await team.tick(COMPLETE)
+        assert await team.after(6) == []
+
+
+async def test_lasting_problem_is_repeated_at_the_chosen_interval(team):
+    await team.tick(FAIL)
+    assert await team.after(0) == [("nightly", "RunFailed")]
+    for _ in range(2):
+        team.restart(notice_repeat_seconds=3_600)
+        assert await team.after(59) == []
+        assert await team.after(1.1) == [("nightly", "RunFailed")]
+        assert "is still unhealthy (RunFailed)" in team.last_line()
+    await team.tick(COMPLETE)
+    assert await team.after(61) == [("nightly", "Recovered")]
+    assert await team.after(61) == []
+
+
+async def test_one_kind_does_not_crowd_out_another(team):
+    for number in range(21):
+        body = {"metadata": {"name": f"run-{number}"}, "spec": RUNS_IMPORT["flow"]}
+        await apply(team.harness, "FlowRun", body)
+    await team.tick(FAIL)
+    await team.after(5.1)
+    assert "JobScheduler `nightly`" in team.requests[0].body["text"]
+
+
+async def test_flow_run_with_a_ttl_points_to_its_flow(team):
+    await team.fail_flow_run(ttlSecondsAfterFinished=0)
+    flow_id = team.harness.status(*RUN)["flowId"]
+    await team.after(0)
+    assert team.last_line() == (
+        f"FlowRun `run-1` has failed (Failed). The run `{flow_id}` failed at step `load`. "
+        f"Run `kubectl anvilmq flow get {flow_id} -n shop`."
+    )
+
+
+async def test_text_format_has_no_other_field_and_no_error(team):
+    (team.directory / "format").write_text("text\n")
+    team.restart(notice_errors=True)
+    await team.tick(FAIL)
+    await team.after(0)
+    assert list(team.requests[0].body) == ["text"]
+    assert "channel" not in team.requests[0].body["text"]
+
+
+async def test_teams_format_is_an_adaptive_card(team):
+    (team.directory / "format").write_text("teams")
+    team.restart(notice_errors=True, notice_dashboard_url="https://jobs.example.com")
+    await team.fail_flow_run()
+    flow_id = team.harness.status(*RUN)["flowId"]
+    await team.after(0)
+    body = team.requests[0].body
+    (attachment,) = body["attachments"]
+    assert body["type"] == "message"
+    assert attachment["contentType"] == "application/vnd.microsoft.card.adaptive"
+    assert [block["text"] for block in attachment["content"]["body"]] == [
+        "AnvilMQ in namespace shop:",
+        (
+            f"FlowRun run-1 has failed (Failed). The run {flow_id} failed at step load. "
+            f"[Open the run](https://jobs.example.com/flows/{flow_id})"
+        ),
+    ]
+
+
+async def test_unknown_format_is_shown_in_the_status(team):
+    (team.directory / "format").write_text("slack")
+    await team.request_test("1")
+    await team.after(0)
+    assert team.error() == "the key format of the chart's Secret must be one of json, text, teams"
+
+
+@pytest.mark.parametrize(
+    ("header", "quiet_minutes"), [("900", 14), ("date", 14), ("99999999", 59), ("soon", 0), ("-5", 0), ("nan", 0)]
+)
+async def test_retry_after_is_honoured(team, header, quiet_minutes):
+    if header == "date":
+        header = formatdate(team.harness.clock.wall_ms() / 1_000 + 900, usegmt=True)
+    team.response = {"status": 429, "headers": {"Retry-After": header}}
+    await team.tick(FAIL)
+    await team.after(0)
+    team.response = {}
+    assert await team.after(quiet_minutes) == []
+    assert await team.after(2.1) == [("nightly", "RunFailed")]
+
+
+async def test_namespaces_take_turns_at_a_shared_receiver(team, monkeypatch):
+    waits = []
+
+    async def sleep(seconds):
+        waits.append(seconds)
+
+    monkeypatch.setattr(receivers, "asyncio", SimpleNamespace(sleep=sleep))
+    sender = receivers.Sender(team.harness.clock, interval_s=60)
+    for path in ("shared", "shared", "own", "shared"):
+        await sender.post(receivers.Receiver(URL(f"http://127.0.0.1:{team.port}/{path}"), "", Format.TEXT), {})
+    assert waits == [0, 1, 0, 2]

@@ -8,7 +8,7 @@ from anvilmq.admin import Admin
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.controllers.reconciler import Reconciler
 from anvilmq_operator.controllers.registry import Registry
-from anvilmq_operator.plan import notices
+from anvilmq_operator.plan import notice_subjects
 from anvilmq_proto.v1 import (
     flow_service_pb2,
     flow_template_service_pb2,
@@ -93,8 +93,9 @@ async def test_scheduler_names_a_wait_for_a_slot_without_sending_a_notice_or_hid
 
     async def health():
         await resync(harness)
-        subject = notices.subject_of(model.resource("JobScheduler", harness.api.get(*NIGHTLY)))
-        return harness.conditions(*NIGHTLY)["RunsHealthy"], harness.status(*NIGHTLY).get("problem"), subject.problem
+        reading = notice_subjects.read(model.resource("JobScheduler", harness.api.get(*NIGHTLY)))
+        reasons = [problem.reason for problem in reading.problems]
+        return harness.conditions(*NIGHTLY)["RunsHealthy"], harness.status(*NIGHTLY).get("problem"), reasons
 
     template = make_graph([{"name": "publish", "job": ROOT["job"]}])
     template["spec"]["concurrency"] = {}
@@ -102,17 +103,17 @@ async def test_scheduler_names_a_wait_for_a_slot_without_sending_a_notice_or_hid
     spec = {"schedule": "@manual", "flow": {"templateRef": {"name": "import"}}}
     await apply(harness, "JobScheduler", {"metadata": {"name": "nightly"}, "spec": spec})
     wait = await run_behind_another()
-    assert await health() == ("False/AwaitingSlot", wait, None)
+    assert await health() == ("False/AwaitingSlot", wait, [])
     await work(admin, COMPLETE)
     await work(admin, COMPLETE)
-    assert await health() == ("True/RunSucceeded", None, "")
+    assert await health() == ("True/RunSucceeded", None, [])
 
     await run_behind_another()
     await work(admin, COMPLETE)
     await work(admin, FAIL)
     wait = await run_behind_another()
     condition, problem, notice = await health()
-    assert (condition, problem.endswith(f"; {wait}"), notice) == ("False/RunFailed", True, "RunFailed")
+    assert (condition, problem.endswith(f"; {wait}"), notice) == ("False/RunFailed", True, ["RunFailed"])
 
 
 async def edit_template(harness):

@@ -124,6 +124,20 @@ spec:
                 type: object
                 description: What the operator last reported in a notice.
                 properties:
+                  reasons:
+                    type: array
+                    description: The problems that have been reported since the last recovery.
+                    maxItems: 32
+                    x-kubernetes-list-type: atomic
+                    items:
+                      type: string
+                      description: The reason of a condition.
+                      maxLength: 64
+                  time:
+                    type: string
+                    format: date-time
+                    description: Time when a problem was last reported or repeated.
+                    maxLength: 64
                   run:
                     type: string
                     description: Identifies the last failure that was reported.

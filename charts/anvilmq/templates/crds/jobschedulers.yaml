@@ -607,6 +607,25 @@ spec:
                 type: object
                 description: What the operator last reported in a notice.
                 properties:
+                  time:
+                    type: string
+                    format: date-time
+                    description: Time when a problem was last reported or repeated.
+                    maxLength: 64
+                  failure:
+                    type: string
+                    description: Identifies the last failed run that those reports cover.
+                    maxLength: 128
+                  run:
+                    type: string
+                    description: Identifies the last failed backfill that was reported.
+                    maxLength: 128
+                  count:
+                    type: integer
+                    format: int64
+                    description: Number of failed backfills at that time.
+                    minimum: 0
+                    maximum: 9007199254740991
                   reasons:
                     type: array
                     description: The problems that have been reported since the last recovery.

@@ -1,0 +1,115 @@
+"""Asks a broker about the runs that a notice names, and finds the runs that cannot progress."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from functools import partial
+from typing import Final, NamedTuple
+
+from anvilmq import errors
+from anvilmq.tooling import flow_steps
+from anvilmq.tooling.paging import all_pages
+from anvilmq_operator import model
+from anvilmq_operator.clients import runs
+from anvilmq_operator.clients.rpc import Brokers
+from anvilmq_operator.plan import notice_bodies
+from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.reasons import Reason
+from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, queue_service_pb2, types_pb2
+
+_MAX_QUEUES: Final = 20
+_JOBS_PER_QUEUE: Final = 100
+_MAX_STUCK: Final = 50
+"""These limit the cost of one search. It takes the oldest jobs, so that each search finds the same ones."""
+
+
+class StuckRun(NamedTuple):
+    """A run with a job that has no worker, or that its worker reports as blocked."""
+
+    flow_id: str
+    cause: Verdict
+
+
+async def describe(brokers: Brokers, namespace: str, run_ids: Iterable[str]) -> dict[str, notice_bodies.Run]:
+    """Describe runs by ID. A notice must not wait for a broker, so this stops at the first call that fails."""
+    described = {}
+    for run_id in run_ids:
+        try:
+            described[run_id] = await _describe(brokers, namespace, run_id)
+        except errors.NotFound:
+            continue
+        except errors.AnvilError:
+            break
+    return described
+
+
+async def _describe(brokers: Brokers, namespace: str, run_id: str) -> notice_bodies.Run:
+    job = await _get_job(brokers, namespace, run_id)
+    if not job.flow_id:
+        return notice_bodies.describe_job(job)
+    request = flow_steps.whole_flow(run_id)
+    request.include_source = True
+    return notice_bodies.describe_flow(await brokers.call(namespace, "GetFlow", lambda admin: admin.get_flow(request)))
+
+
+async def find_stuck(brokers: Brokers, namespace: str, flow_runs: Mapping[str, model.Key]) -> dict[model.Key, StuckRun]:
+    """Return a stuck run for each FlowRun or template that has one. Raises AnvilError.
+
+    This starts from the queues, so it needs only one call while they are all served.
+
+    Args:
+        flow_runs: The FlowRuns by flow ID. Any other run belongs to its template, unless a scheduler started it.
+    """
+    suspects: dict[model.Key, types_pb2.Job] = {}
+    for queue in await _troubled_queues(brokers, namespace):
+        jobs = await _oldest_jobs(brokers, namespace, queue)
+        jobs = [job for job in jobs if job.flow_id and not job.scheduler]
+        templates = await _templates(brokers, namespace, {job.flow_id for job in jobs} - flow_runs.keys())
+        for job in jobs:
+            key = flow_runs.get(job.flow_id) or templates.get(job.flow_id)
+            if key is not None and len(suspects) < _MAX_STUCK:
+                suspects.setdefault(key, job)
+    stuck = {}
+    for key, job in suspects.items():
+        cause = (await runs.inspect_job(brokers, namespace, job.job_id, ())).blocker
+        if cause is not None and (cause.reason == Reason.NO_WORKER or job.state == types_pb2.JOB_STATE_ACTIVE):
+            stuck[key] = StuckRun(job.flow_id, cause)
+    return stuck
+
+
+async def _troubled_queues(brokers: Brokers, namespace: str) -> list[queue_service_pb2.Queue]:
+    request = queue_service_pb2.ListQueuesRequest(page_size=1_000, count_due_as_waiting=True)
+    fetch = partial(brokers.call, namespace, "ListQueues", lambda admin: admin.list_queues(request))
+    queues = [queue async for page in all_pages(request, fetch) for queue in page.queues]
+    return [queue for queue in queues if queue.blocked.job_id or _is_unserved(queue)][:_MAX_QUEUES]
+
+
+def _is_unserved(queue: queue_service_pb2.Queue) -> bool:
+    return queue.counts.waiting > 0 and not queue.connected_workers and not queue.config.paused
+
+
+async def _oldest_jobs(brokers: Brokers, namespace: str, queue: queue_service_pb2.Queue) -> list[types_pb2.Job]:
+    """Return the oldest jobs of a queue that are blocked, or else those that are waiting."""
+    state = types_pb2.JOB_STATE_ACTIVE if queue.blocked.job_id else types_pb2.JOB_STATE_WAITING
+    request = job_service_pb2.ListJobsRequest(
+        filter=job_service_pb2.JobFilter(queue=queue.queue, states=[state]),
+        oldest_first=True,
+        page_size=_JOBS_PER_QUEUE,
+        skip_total=True,
+    )
+    page = await brokers.call(namespace, "ListJobs", lambda admin: admin.list_jobs(request))
+    return [job for job in page.jobs if job.blocked.reason or job.state == types_pb2.JOB_STATE_WAITING]
+
+
+async def _templates(brokers: Brokers, namespace: str, flow_ids: set[str]) -> dict[str, model.Key]:
+    if not flow_ids:
+        return {}
+    request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=flow_ids, include_source=True)
+    response = await brokers.call(namespace, "BatchGetFlows", lambda admin: admin.batch_get_flows(request))
+    flows = [flow for flow in response.flows if flow.template]
+    return {flow.flow_id: model.Key(model.FLOW_TEMPLATE, namespace, flow.template) for flow in flows}
+
+
+async def _get_job(brokers: Brokers, namespace: str, job_id: str) -> types_pb2.Job:
+    request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_BASIC)
+    return (await brokers.call(namespace, "GetJob", lambda admin: admin.get_job(request))).job

@@ -1,0 +1,205 @@
+"""Summarizes a resource for the rules of notices: its lasting problems, and its failed runs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Enum, auto
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from anvilmq.tooling.proto_values import enum_name
+from anvilmq_operator import conditions, model
+from anvilmq_operator.reasons import WAITING, Condition, Reason, Status
+from anvilmq_proto.v1 import system_service_pb2, types_pb2
+
+BACKFILL_FAILED: Final = "BackfillFailed"
+_INTENDED: Final = (Reason.RUN_CANCELLED, Reason.CANCELLED, Reason.AWAITING_SLOT)
+"""These follow from a user's own action or limit, so they need no notice."""
+
+
+class Health(Enum):
+    """What the conditions of a resource say. UNKNOWN is neither a problem nor a recovery."""
+
+    HEALTHY = auto()
+    UNHEALTHY = auto()
+    UNKNOWN = auto()
+
+
+class Problem(msgspec.Struct, frozen=True):
+    """A state that lasts until someone fixes it.
+
+    Attributes:
+        must_settle: Whether it is often brief, so that it is reported only after the settling time.
+        run_id: The run that it affects, if that is known.
+    """
+
+    reason: str
+    since_ms: int
+    message: str = ""
+    must_settle: bool = False
+    run_id: str = ""
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """The latest of some failed runs.
+
+    Attributes:
+        mark: A text that differs for each failure, also if the same run fails again.
+        count: The broker's count of these failures, or 0 for a FlowRun.
+    """
+
+    reason: str
+    at_ms: int
+    mark: str
+    run_id: str = ""
+    count: int = 0
+    message: str = ""
+
+
+class Reading(msgspec.Struct, frozen=True):
+    """What the status of a resource says.
+
+    Attributes:
+        since_ms: When the resource reached this health.
+        failure: The failure of a FlowRun.
+        flow_id: The flow of a FlowRun.
+        has_finished_runs: Whether any run of a template has finished.
+        runs_succeed: Whether a scheduler has had a success since its last failure.
+        is_temporary: Whether a FlowRun has a TTL, so that a notice should not point to it.
+        test: The value of a Broker's annotation that asks for a test notice.
+    """
+
+    health: Health = Health.UNKNOWN
+    since_ms: int = 0
+    problems: tuple[Problem, ...] = ()
+    failure: Failure | None = None
+    flow_id: str = ""
+    has_finished_runs: bool = True
+    runs_succeed: bool = False
+    is_temporary: bool = False
+    test: str = ""
+
+
+class Subject(msgspec.Struct, frozen=True):
+    """A resource, with what its status and its broker say about it.
+
+    Attributes:
+        scheduled_failure: The latest failed run of a scheduler, which affects its health.
+        other_failure: The latest failed backfill of a scheduler, or direct run of a template. It does not.
+        stuck: A run of a template or FlowRun that cannot progress.
+        is_stuck_known: Whether the broker has been asked for such runs since the operator started.
+    """
+
+    key: model.Key
+    uid: str
+    reading: Reading = Reading()
+    scheduled_failure: Failure | None = None
+    other_failure: Failure | None = None
+    stuck: Problem | None = None
+    is_stuck_known: bool = False
+
+    @property
+    def problems(self) -> tuple[Problem, ...]:
+        if self.stuck is None:
+            return self.reading.problems
+        return (*self.reading.problems, self.stuck)
+
+
+def read(resource: model.Resource) -> Reading:
+    """Summarize the status of a Broker, JobScheduler, FlowTemplate or FlowRun."""
+    readers = {
+        model.BROKER: _read_broker,
+        model.JOB_SCHEDULER: _read_scheduler,
+        model.FLOW_TEMPLATE: _read_template,
+        model.FLOW_RUN: _read_run,
+    }
+    return readers[resource.key.kind](resource)
+
+
+def with_failures(subject: Subject, definition: system_service_pb2.Definition) -> Subject:
+    """Add the failed runs that the broker has counted for a scheduler or template."""
+    if subject.key.kind == model.JOB_SCHEDULER:
+        return replace(
+            subject,
+            scheduled_failure=_counted(Reason.RUN_FAILED, definition.health.failures),
+            other_failure=_counted(BACKFILL_FAILED, definition.health.backfill_failures),
+        )
+    last = definition.last_run
+    runs = types_pb2.FailedRuns(count=last.failed_count, job_id=last.failed_flow_id, failed_at_ms=last.failed_at_ms)
+    return replace(subject, other_failure=_counted(enum_name(types_pb2.FinishReason, last.failed_reason), runs))
+
+
+def _counted(reason: str, runs: types_pb2.FailedRuns) -> Failure | None:
+    if not runs.count:
+        return None
+    return Failure(str(reason), runs.failed_at_ms, f"{runs.job_id} {runs.count}", runs.job_id, runs.count)
+
+
+def _read_broker(resource: model.Resource) -> Reading:
+    reading = Reading() if resource.spec.get("suspend") else _readiness(resource)
+    return replace(reading, test=resource.annotations.get(model.TEST_NOTICE, "")[:64])
+
+
+def _read_template(resource: model.Resource) -> Reading:
+    return replace(_readiness(resource), has_finished_runs="lastRun" in resource.status)
+
+
+def _read_scheduler(resource: model.Resource) -> Reading:
+    status = resource.status
+    runs = conditions.find(status, Condition.RUNS_HEALTHY)
+    overdue = conditions.find(status, Condition.OVERDUE)
+    readiness = _readiness(resource)
+
+    problems = list(readiness.problems)
+    if runs.get("status") == Status.FALSE and runs["reason"] not in _INTENDED:
+        problems.append(_problem(runs))
+    elif overdue.get("status") == Status.TRUE:
+        problems.append(_problem(overdue))
+
+    if problems:
+        health = Health.UNHEALTHY
+    elif runs.get("status") == Status.TRUE or runs.get("reason") == Reason.NO_RESULT:
+        health = Health.HEALTHY
+    else:
+        health = Health.UNKNOWN
+    since_ms = max(readiness.since_ms, _changed_ms(runs))
+    runs_succeed = "lastSuccessfulTime" in status and not status.get("consecutiveFailures")
+    return Reading(health, since_ms, tuple(problems), runs_succeed=runs_succeed)
+
+
+def _read_run(resource: model.Resource) -> Reading:
+    outcome = conditions.find(resource.status, Condition.SUCCEEDED)
+    reason = outcome.get("reason", "")
+    reading = Reading(
+        since_ms=_changed_ms(outcome),
+        flow_id=resource.status.get("flowId", ""),
+        is_temporary="ttlSecondsAfterFinished" in resource.spec,
+    )
+    if reason in WAITING:
+        return replace(reading, health=Health.UNHEALTHY, problems=(_problem(outcome, must_settle=True),))
+    if reason in (Reason.RUNNING, Reason.SUCCEEDED):
+        return replace(reading, health=Health.HEALTHY)
+    if outcome.get("status") != Status.FALSE or reason in _INTENDED:
+        return reading
+    time = resource.status.get("completionTime") or outcome.get("lastTransitionTime", "")
+    at_ms = conditions.parse_ms(time) or 0
+    return replace(reading, failure=Failure(reason, at_ms, time, reading.flow_id, message=outcome.get("message", "")))
+
+
+def _readiness(resource: model.Resource) -> Reading:
+    ready = conditions.find(resource.status, Condition.READY)
+    if ready.get("status") == Status.FALSE:
+        return Reading(Health.UNHEALTHY, _changed_ms(ready), (_problem(ready, must_settle=True),))
+    if ready.get("status") == Status.TRUE:
+        return Reading(Health.HEALTHY, _changed_ms(ready))
+    return Reading()
+
+
+def _problem(condition: Mapping[str, Any], *, must_settle: bool = False) -> Problem:
+    return Problem(str(condition["reason"]), _changed_ms(condition), condition.get("message", ""), must_settle)
+
+
+def _changed_ms(condition: Mapping[str, Any]) -> int:
+    return conditions.parse_ms(condition.get("lastTransitionTime")) or 0
