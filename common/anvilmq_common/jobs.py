@@ -8,6 +8,9 @@ MAX_RESULT_BYTES: Final = 256 << 10
 """Maximum size of a result that other steps can read."""
 UNAVAILABLE: Final = "text/vnd.anvilmq.unavailable"
 """The content type of a result that was lost or truncated, or that a loop could not build. The result is the reason."""
+SLOT_HEADER_PREFIX: Final = "anvilmq-slot-"
+SLOT_DIGEST_LENGTH: Final = 32
+"""A step's header names the slot of its run with this prefix and this many hexadecimal digits (rule 9.14)."""
 _MAX_DOUBLINGS: Final = 40
 
 

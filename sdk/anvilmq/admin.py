@@ -544,6 +544,12 @@ class Admin:
         """
         return await self._call(flow.DecideApprovalResponse, request, timeout_s)
 
+    async def plan_retry(
+        self, request: flow.PlanRetryRequest, *, timeout_s: float | None = None
+    ) -> flow.PlanRetryResponse:
+        """Describe what a retry of a flow or a job would do, and change nothing."""
+        return await self._call(flow.PlanRetryResponse, request, timeout_s, BULK_S)
+
     async def retry_flow(
         self, request: flow.RetryFlowRequest, *, timeout_s: float | None = None
     ) -> flow.RetryFlowResponse:

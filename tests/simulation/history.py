@@ -21,6 +21,7 @@ from anvilmq_proto.v1.job_service_pb2 import AddJobStreamRequest
 from anvilmq_proto.v1.worker_service_pb2 import WorkRequest
 from tests.simulation import backups, requests
 from tests.simulation.procedures import Procedures
+from tests.simulation.repairs import RETRIES, Repairs
 from tests.simulation.specs import KEYS, QUEUES, REPEATABLE, TEMPLATES, Specs
 from tests.simulation.world import World
 from tests.support import bundles, databases
@@ -77,6 +78,7 @@ class Workload:
     def __init__(self, seed, world):
         self.world, self.specs = world, Specs(seed, world.clock)
         self.builders = requests.builders(self.specs, world)
+        self.repairs = Repairs(world, self.specs)
         enabled = [name for name in self.builders if self.specs.use(name) or name in ("AddJob", "ClaimJobs")]
         self.methods = [name for name in enabled for _ in range(requests.WEIGHTS.get(name, 1))]
 
@@ -88,6 +90,9 @@ class Workload:
         weights[self.inspect_restore] = 0.5
         weights[self.fail_over] = 0.7
         weights[self.contend] = 4 * specs.use("run limits")
+        weights[self.repairs.edit_limit] = 2 * specs.use("run limits")
+        weights[self.repairs.overrun] = 1.5 * specs.use("run limits")
+        weights[self.repairs.fail_through_call] = 1.5 * specs.use("run limits")
         weights[Procedures(self).follow_one] = 2.5
         for count, operation in enumerate(specs.rng.choices(list(weights), list(weights.values()), k=OPERATIONS)):
             await operation()
@@ -103,6 +108,9 @@ class Workload:
         # A lease token authorizes its own calls.
         if self.specs.flip(0.15) and "lease_token" not in fields:
             await world.call_as_team(method, fields)
+            return
+        if method in RETRIES:
+            await self.repairs.retry(method, fields)
             return
         response = await world.call(method, **fields)
         world.observe(method, fields)

@@ -26,15 +26,17 @@ def builders(specs, world):
         jobs = [job for job in world.jobs.values() if job.flow]
         return {"flow_id": pick(*jobs).flow_id, **fields} if jobs else None
 
-    def done_step():
-        started = {number for (number,) in world.select("SELECT id FROM jobs WHERE starts > 0")}
-        jobs = [
-            job for job in world.jobs.values() if job.parent and job.number in started and job.state in UNSUCCESSFUL
-        ]
+    def done_steps():
+        # Only a completed step that was marked as done has a message.
+        attempted = f"SELECT id FROM jobs WHERE starts > 0 AND (state > {State.COMPLETED:d} OR finish_message <> '')"
+        numbers = {number for (number,) in world.select(attempted)}
+        jobs = [job for job in world.jobs.values() if job.parent and job.number in numbers]
         if not jobs:
             return None
-        step = pick(*jobs)
-        return {"flow_id": step.flow_id, "done_step": step.id, "done_result_json": pick("", "[1, 2]")}
+        first = pick(*jobs)
+        others = [job.id for job in jobs if job.flow == first.flow and job != first and flip(0.5)]
+        result = "" if others else pick("", "[1, 2]")
+        return {"flow_id": first.flow_id, "done_steps": [first.id, *others], "done_result_json": result}
 
     def approval(**fields):
         jobs = [job for job in world.jobs.values() if job.key == "approve" and job.state in UNFINISHED]
@@ -87,7 +89,8 @@ def builders(specs, world):
         "BatchGetFlows": lambda: (one := flow()) and {"flow_ids": [one["flow_id"]]},
         "ListFlows": lambda: {"template": pick("", *TEMPLATES), **flags("awaiting_approval")},
         "ListSchedulers": lambda: pick({}, {"range": flags("by_next_tick", "descending")}),
-        "RetryFlow": lambda: (flip() and done_step()) or flow(),
+        "RetryFlow": lambda: (flip(0.4) and done_steps()) or flow(),
+        "PlanRetry": lambda: (one := flow()) and {"flow": one},
         "CancelFlow": lambda: flow(**flags("force")),
         "ListApprovals": lambda: flags("include_data"),
         "DecideApproval": lambda: approval(**({"reject_reason": "no"} if flip() else {"approve_json": "true"})),

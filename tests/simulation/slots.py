@@ -1,8 +1,10 @@
 """Checks the concurrency limits of templates after every commit (rule 9.14).
 
-The limits and the order of the line are checked from the jobs alone. The `slots` table is only checked against them.
+The limits and the order of the line are checked from the jobs and the templates alone. The `slots` table is only checked
+against them.
 """
 
+import math
 from collections import defaultdict
 from functools import lru_cache
 from itertools import count
@@ -10,13 +12,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from anvilmq_broker.domain.jobs.job import HELD, OWNER, UNRESOLVED
+from anvilmq_broker.domain.jobs.job import HELD, IN_GRAPH, OWNER, UNRESOLVED
 from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.templates import TemplateSpec
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.schema import GRAPH_SHIFT
+from anvilmq_broker.store.schema import CALLED, GRAPH_SHIFT
 
 _JOBS = f"""
-    SELECT j.id, j.state, j.traits >> {GRAPH_SHIFT}, j.expires_at, j.flow_id, e.parent_id
+    SELECT j.id, j.state, j.traits >> {GRAPH_SHIFT}, j.traits & {CALLED}, j.expires_at, j.flow_id, e.parent_id
     FROM jobs AS j LEFT JOIN edges AS e ON e.child_id = j.id WHERE j.flow_id IS NOT NULL
 """
 _GRAPHS = """
@@ -26,13 +29,32 @@ _GRAPHS = """
 """
 
 
+class Node(NamedTuple):
+    state: int
+    flags: int
+    called: int
+    expires_at: int | None
+    flow: int
+    parent: int | None
+
+    @property
+    def has_ended(self):
+        return self.state >= State.COMPLETED
+
+    @property
+    def is_from_handler(self):
+        """Whether no graph holds this job back, because a handler added or called it."""
+        return bool(self.called) or not self.flags & IN_GRAPH
+
+
 class Run(NamedTuple):
     """A limited graph. A restart replaces its steps, and so makes it another run."""
 
     number: int
     first_step: int
     slot: tuple[str, str, str]
-    limit: int
+    template: str
+    own_limit: int
 
 
 class SlotChecker:
@@ -40,13 +62,21 @@ class SlotChecker:
 
     Attributes:
         faults: The violations so far. Raising one inside a commit would only make the engine reject that batch.
+        unslotted: The jobs that a retry restarted below a waiting run. Only a retry with a warning may do that.
         handovers: How often a run has started after a wait.
     """
 
     def __init__(self):
-        self.faults, self.handovers, self.is_needed = [], 0, False
+        self.faults = []
+        self.unslotted = []
+        self.handovers = 0
+        self.is_needed = False
         self._commits = count()
-        self._busy, self._waiting_since = set(), {}
+        self._busy = set()
+        self._unlimited = set()
+        self._waiting_since = {}
+        self._ended = set()
+        self._limits = {}
 
     def attach(self, store):
         begin = store.begin
@@ -66,10 +96,14 @@ class SlotChecker:
         return store
 
     def state(self):
-        return set(self._busy), dict(self._waiting_since)
+        return self._busy, self._unlimited, self._waiting_since, self._ended, self._limits
 
     def restore(self, state):
-        self._busy, self._waiting_since = state
+        self._busy, self._unlimited, self._waiting_since, self._ended, self._limits = state
+
+    def holders(self):
+        """Return the numbers of the runs that are in progress with a slot."""
+        return {run.number for run in self._busy - self._unlimited}
 
     def check(self, select):
         if self.is_needed:
@@ -79,70 +113,116 @@ class SlotChecker:
                 self.faults.append(str(error))
 
     def _check(self, select):
-        jobs = {number: rest for number, *rest in select(_JOBS)}
+        jobs = {number: Node(*rest) for number, *rest in select(_JOBS)}
+        limits = {name: _template_limit(spec) for name, spec in select("SELECT name, spec FROM templates")}
+        rows = select("SELECT graph_id, slot, template, max_holders, held, watched_id FROM slots ORDER BY place")
         unfinished = _unfinished_below(jobs)
-        opened, waiting = set(), set()
-        for number, first_step, definition in select(_GRAPHS):
-            if (limit := _limit(definition)) and first_step and number in jobs:
-                state, flags, expires_at, *_ = jobs[number]
-                run = Run(
-                    number, first_step, (limit.name, "" if limit.name else limit.template, limit.key), limit.limit
-                )
-                if state < State.COMPLETED and not flags & UNRESOLVED:
-                    opened.add(run)
-                elif state < State.COMPLETED and flags & OWNER and expires_at:
-                    waiting.add(run)
+        opened, waiting = _find_runs(select, jobs)
         # A finished run stays busy until its last job has finished.
         stopping = {run for run in self._busy if run.number in unfinished and _has_ended(jobs, run.number)}
-        busy, commit = (self._busy & opened) | stopping, next(self._commits)
-        since = {run: self._waiting_since.get(run, commit) for run in waiting}
-        started, before = sorted(opened - busy, key=lambda run: run.limit), self._waiting_since
-        self._busy, self._waiting_since = opened | stopping, since
-        rows = select("SELECT graph_id, slot, max_holders, held, watched_id FROM slots ORDER BY place")
-        was_granted = {number for number, _, _, held, _ in rows if held}
+        continuing = (self._busy & opened) | stopping
+        earlier_since, earlier_limits, earlier_ended = self._waiting_since, self._limits, self._ended
+        commit = next(self._commits)
+        self._busy = opened | stopping
+        self._waiting_since = {run: earlier_since.get(run, commit) for run in waiting}
+        self._limits = limits
+        self._ended = {number for number, job in jobs.items() if job.has_ended}
+
+        def limit_of(run):
+            # The run may have got its slot before or after an edit in this commit.
+            return max(one.get(run.template, run.own_limit) for one in (earlier_limits, limits))
+
+        started = sorted(opened - continuing, key=limit_of)
+        self._unlimited = (self._unlimited & continuing) | {run for run in started if limit_of(run) == math.inf}
+        granted = {number for number, _, _, _, held, _ in rows if held}
         for run in started:
-            holders = [other for other in busy if other.slot == run.slot]
-            assert len(holders) < run.limit, f"{run} started beside {holders}"
-            busy.add(run)
-            if run in before:
-                self.handovers += 1
-                ahead = [one for one in waiting if one.slot == run.slot and since[one] < before[run]]
-                assert all(one.number in was_granted for one in ahead), f"{run} overtook {ahead}"
-        for number, (state, flags, _, _, parent) in jobs.items():
-            if parent in {run.number for run in waiting}:
-                assert flags & HELD or state >= State.COMPLETED, f"step {number} is running while its graph waits"
+            self.handovers += run in earlier_since
+            if run in self._unlimited:
+                continue
+            holders = [other for other in continuing - self._unlimited if other.slot == run.slot]
+            assert len(holders) < limit_of(run), f"{run} started beside {holders}"
+            continuing.add(run)
+            if run in earlier_since:
+                same_line = [other for other in waiting if other.slot == run.slot]
+                ahead = [other for other in same_line if self._waiting_since[other] < earlier_since[run]]
+                assert all(other.number in granted for other in ahead), f"{run} overtook {ahead}"
+        waiting_numbers = {run.number for run in waiting}
+        self._check_descendants(jobs, waiting_numbers, earlier_ended)
         if not select("SELECT 1 FROM pending_steps"):
-            _check_table(rows, {run.number for run in waiting}, unfinished)
+            _check_table(rows, limits, waiting_numbers, unfinished)
+
+    def _check_descendants(self, jobs, waiting, earlier_ended):
+        """Check that nothing at any depth below a waiting run has been let go."""
+        for number, job in jobs.items():
+            if job.has_ended or not waiting:
+                continue
+            is_from_handler = job.is_from_handler
+            parent = job.parent
+            while parent in jobs and parent not in waiting:
+                is_from_handler |= jobs[parent].is_from_handler
+                parent = jobs[parent].parent
+            if parent not in waiting:
+                continue
+            if not is_from_handler:
+                assert job.flags & HELD, f"step {number} is running while its graph waits"
+            elif number in earlier_ended:
+                self.unslotted.append(number)
 
 
-def _check_table(rows, waiting, unfinished):
+def _find_runs(select, jobs):
+    """Return the limited runs that are in progress, and those that are waiting."""
+    opened, waiting = set(), set()
+    for number, first_step, definition in select(_GRAPHS):
+        limit = _limit(definition)
+        if not limit or not first_step or _has_ended(jobs, number):
+            continue
+        slot = (limit.name, "" if limit.name else limit.template, limit.key)
+        run = Run(number, first_step, slot, limit.template, limit.limit)
+        job = jobs[number]
+        if not job.flags & UNRESOLVED:
+            opened.add(run)
+        elif job.flags & OWNER and job.expires_at:
+            waiting.add(run)
+    return opened, waiting
+
+
+def _check_table(rows, limits, waiting, unfinished):
     holders, lines = defaultdict(int), defaultdict(list)
-    for number, slot, limit, held, watched in rows:
+    for number, slot, template, own_limit, held, watched in rows:
         # Retention can delete the edges between a finished graph and the job that it still waits for.
         assert {number, watched} & unfinished, f"graph {number} has finished, but it still holds or awaits a slot"
         assert not (held and number in waiting), f"graph {number} has a slot, but it has not started"
         holders[slot] += held
-        lines[slot] += [] if held else [limit]
+        if not held:
+            limit = limits.get(template, own_limit)
+            assert limit != math.inf, f"graph {number} is waiting although its template has no limit"
+            lines[slot].append(limit)
     assert waiting <= {number for number, *_ in rows}, "a waiting graph is not in line"
     for slot, line in lines.items():
-        assert not line or holders[slot] >= line[0], "the first waiter is waiting although there is room"
+        assert holders[slot] >= line[0], "the first waiter is waiting although there is room"
 
 
 def _unfinished_below(jobs):
     """Return the jobs and flows that are unfinished or have an unfinished descendant."""
     numbers = set()
-    for number, (state, _, _, flow, _) in jobs.items():
-        if state < State.COMPLETED:
-            numbers.add(flow)
+    for number, job in jobs.items():
+        if not job.has_ended:
+            numbers.add(job.flow)
             node = number
             while node in jobs:
                 numbers.add(node)
-                node = jobs[node][-1]
+                node = jobs[node].parent
     return numbers
 
 
 def _has_ended(jobs, number):
-    return number not in jobs or jobs[number][0] >= State.COMPLETED
+    return number not in jobs or jobs[number].has_ended
+
+
+@lru_cache(maxsize=64)
+def _template_limit(spec):
+    concurrency = msgspec.msgpack.decode(spec, type=TemplateSpec).concurrency
+    return concurrency.limit if concurrency else math.inf
 
 
 @lru_cache(maxsize=4_096)

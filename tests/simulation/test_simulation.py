@@ -3,6 +3,7 @@
 import pytest
 
 from anvilmq_broker.store.handlers.graphs import slots
+from anvilmq_broker.store.handlers.managing import retry_slots
 from anvilmq_proto.v1.types_pb2 import JobPolicy, JobSpec
 from tests.simulation import history, procedures
 from tests.support import databases
@@ -29,15 +30,18 @@ async def test_random_histories_use_every_rpc_and_job_option_without_a_fault():
         (method, fields) for method, fields, rejection in calls if not rejection or method in NEED_BACKUP_MANAGER
     ]
     methods = {name for name, path in PATHS.items() if path.startswith("/anvilmq.")}
-    assert {*methods, *procedures.NAMES, "fail_over"} - {method for method, _ in accepted} == set()
+    assert {*methods, *procedures.NAMES, "fail_over", "overrun"} - {method for method, _ in accepted} == set()
     assert "CleanupDeferred" in {fields.get("blocked", {}).get("reason") for _, fields in accepted}
     jobs = [fields["job"] for method, fields in accepted if method == "AddJob"]
     assert {name for job in jobs for name in job} == set(JobSpec.DESCRIPTOR.fields_by_name)
     assert {name for job in jobs for name in job["policy"]} == set(JobPolicy.DESCRIPTOR.fields_by_name)
 
 
-def _grant_without_counting_holders(tx, slot):
-    return {number for (number,) in tx.db.run("grant_slot", slot, 0)}
+def _grant_without_counting_holders(tx, slot, _limits):
+    waiters = [number for number, *_ in tx.db.run("first_slot_waiters", slot, 1)]
+    if waiters:
+        tx.db.run_each("grant_slots", waiters)
+    return set(waiters)
 
 
 def _release_without_granting(tx, graphs):
@@ -61,6 +65,12 @@ def _release_before_jobs_stop(tx):
 async def test_random_histories_find_a_fault_in_the_slots(monkeypatch, name, fault, message):
     monkeypatch.setattr(slots, name, fault)
     with pytest.raises(AssertionError, match=message):
+        await run(range(160))
+
+
+async def test_random_histories_find_a_called_graph_that_restarts_without_its_slot(monkeypatch):
+    monkeypatch.setattr(retry_slots, "_cannot_wait", lambda job: job.level > 1 and not job.graph_flags)
+    with pytest.raises(AssertionError, match="without their run's slot"):
         await run(range(160))
 
 

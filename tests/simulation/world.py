@@ -57,6 +57,7 @@ class World:
         jobs: The jobs as of the last `observe`, by number. They are read with SQL, which is much cheaper than ListJobs.
         leases: The attempts that the simulated workers have not ended.
         history: Each call, as its method, its fields and the reason for its rejection, if any.
+        upserted: The request that last stored each template, by name.
     """
 
     def __init__(self, open_store):
@@ -66,6 +67,7 @@ class World:
         self.clock = FakeClock()
         self.jobs, self.leases, self.history = {}, [], []
         self._templates, self._schedulers = {}, {}
+        self.upserted = {}
 
     async def start(self):
         self.store = self._open_store()
@@ -167,6 +169,9 @@ class World:
         self.history.append((method, fields, rejection))
         assert self.engine.failure is None, repr(self.engine.failure)
         assert self.slots.faults == [], self.slots.faults
+        unslotted, self.slots.unslotted = self.slots.unslotted, []
+        is_excused = method != "RetryFlow" and getattr(response, "warnings", None)
+        assert is_excused or not unslotted, f"{method} restarted the jobs {unslotted} without their run's slot"
         assert code != status.INTERNAL, rejection
         assert "constraint" not in rejection, rejection
         if response is not None:
@@ -193,6 +198,8 @@ class World:
                 assert self._queues_of(name) <= {TEAM}, f"{method} accepted a token for another queue"
             if as_team and method.startswith("Upsert"):
                 assert not response.template.concurrency.name, "a restricted token took a shared slot"
+            if method.startswith("Upsert"):
+                self.upserted[name] = fields["template"]
             if method.startswith(("Upsert", "Delete")):
                 self._templates[name] = fields.get("template", {}).get("root")
         elif method == "UpsertScheduler":
@@ -220,10 +227,9 @@ class World:
         for job in before.values():
             if job.state != State.COMPLETED or self.jobs.get(job.number, job).state == State.COMPLETED:
                 continue
-            if method == "RetryJob" or (method == "RetryFlow" and "done_step" in fields):
-                named = next(
-                    other for other in before.values() if other.id == fields.get("done_step", fields.get("job_id"))
-                )
+            if method == "RetryJob" or (method == "RetryFlow" and "done_steps" in fields):
+                named_id = fields.get("job_id") or fields["done_steps"][0]
+                named = next(other for other in before.values() if other.id == named_id)
                 assert (named.flow or named.number) == (job.flow or job.number), f"a retry reopened {job}"
                 continue
             if method == "RedriveJob":

@@ -15,7 +15,17 @@ from anvilmq_broker.domain.messages.approvals import DecideApproval, ListApprova
 from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.common import ErrorInfo, JobRef
-from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, FlowTree, GetFlow, ListFlows, MergeFlow, NewNode
+from anvilmq_broker.domain.messages.flows import (
+    AddedFlows,
+    AddFlows,
+    FlowTree,
+    GetFlow,
+    ListFlows,
+    MergeFlow,
+    NewNode,
+    PlanRetry,
+    RetryFlow,
+)
 from anvilmq_broker.domain.messages.graphs import RunLimit
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, JobFilter, JobRecord, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
@@ -238,6 +248,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.send(DeleteJob(outer.ref))
     store.send(DeleteTemplate("limited"))
     yield "keep the slot of a nested run"
+    yield from _limit_edit_workload(store)
     store.add(*[bundles.new_job("graphs", group_id="one")] * 2)
     child = NewNode(bundles.new_job("graphs", group_id="two"), key="call")
     store.send(MergeFlow([child], lease=bundles.lease(store.start("graphs")), call=True))
@@ -245,3 +256,28 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.query(GetStorageInfo(skip_counts=True))
     store.send(BulkBatch(BulkAction.DELETE, JobFilter("graphs"), 10, force=True))
     yield "call into another group"
+
+
+def _limit_edit_workload(store: StoreDriver) -> Iterator[str]:
+    def put(limit: RunLimit) -> None:
+        nodes = template_nodes(step("only", job={"queue": "graphs"}))
+        store.send(UpsertTemplate("limited", TemplateSpec(nodes, concurrency=limit)))
+
+    put(RunLimit("limited", timeout_ms=1))
+    failed = RunningGraph(store, store.send(RunTemplate("limited")).flow)
+    store.settle(bundles.fail(store.start("graphs")))
+    holder = RunningGraph(store, store.send(RunTemplate("limited")).flow)
+    store.reap(timed_out=[bundles.lease(store.start("graphs"))])
+    store.send(RetryFlow(failed.ref))
+    store.clock.advance(2)
+    store.reap(expired=[failed.ref])
+    yield "time out an attempt and a retry of a limited run"
+    outer = add_graph(store, step("first", signal=0), finally_steps=[step("undo", template="limited")])
+    store.send(CancelJob(outer.ref))
+    put(RunLimit("limited", 2, key="$(run.date)"))
+    store.send(PlanRetry(RetryFlow(failed.ref)))
+    store.send(RetryFlow(failed.ref))
+    for run in (failed, holder, outer):
+        store.send(DeleteJob(run.ref, force=True))
+    store.send(DeleteTemplate("limited"))
+    yield "edit a limit"

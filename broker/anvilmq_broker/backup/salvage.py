@@ -19,6 +19,7 @@ from anvilmq_broker.backup.errors import BackupError, reporting
 from anvilmq_broker.backup.lost_work import LostFlow, LostJob
 from anvilmq_broker.backup.progress import OnProgress, Progress, ignore
 from anvilmq_broker.domain.errors import Corrupt, StoreError
+from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.db import migrations
@@ -165,6 +166,9 @@ def _copy_tables(
             run(f"INSERT OR IGNORE INTO lost {damaged_tables.missing_keys(connection, name, OWNER_COLUMNS[name])}")
         except Corrupt:
             # The index is damaged too, so any job that can have such a row may have lost it.
+            if name == "slots":
+                _lose_limited_runs(connection)
+                continue
             can_have_row = f"traits & {schema.DURABLE}" if name == "checkpoints" else "flow_id IS NOT NULL"
             run(f"INSERT OR IGNORE INTO lost SELECT id FROM main.jobs WHERE {can_have_row}")
     if "jobs" in gaps:
@@ -187,6 +191,22 @@ def _copy_tables(
     run("PRAGMA writable_schema = OFF")
     migrations.migrate(db, steps)
     return sorted(gaps)
+
+
+def _lose_limited_runs(connection: StdlibConnection) -> None:
+    """Give up the runs that may have held or awaited a slot. They have a limit, and their flows have unfinished jobs."""
+    owners = connection.execute(
+        "SELECT j.id, s.definition FROM main.jobs AS j JOIN main.graph_steps AS s ON s.job_id = j.id "
+        f"WHERE j.traits & {schema.SQL_CONSTANTS['FLAG_OWNER']} "
+        f"AND j.flow_id IN (SELECT flow_id FROM main.jobs WHERE {_UNFINISHED})"
+    )
+    for number, definition in owners:
+        try:
+            step = msgspec.msgpack.decode(definition, type=NewNode).step
+        except msgspec.DecodeError:
+            step = None
+        if step is None or step.concurrency is not None:
+            connection.execute("INSERT OR IGNORE INTO lost VALUES (?)", (number,))
 
 
 def _repair_groups(db: SqliteDatabase, now_ms: int, rng: protocol.RandomSource) -> list[str]:

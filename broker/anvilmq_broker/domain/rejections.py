@@ -107,6 +107,15 @@ def cleaning_up(job: Job) -> Rejection:
     return _wrong_state("JOB_STATE", job, problem, "job_id")
 
 
+def limit_does_not_fit(template: str, problem: str) -> Rejection:
+    """Reject a retry of a run that cannot use the current concurrency settings of its template."""
+    message = (
+        f"the run cannot use the current concurrency of template {template!r}: {problem}; "
+        "change the template's concurrency, or start a new run"
+    )
+    return Rejection("JOB_STATE", message)
+
+
 def slot_unavailable(job: Job) -> Rejection:
     """Reject a retry that would start a job of a handler while the graph around it waits for a slot."""
     problem = (

@@ -38,6 +38,7 @@ class Lease(msgspec.Struct, eq=False, gc=False):
         cancel: The cancellation reason, if cancellation was requested.
         overdue_ms: When the attempt exceeds its timeout. After an outage, the engine waits longer than this for a result.
         max_stalled: The stall limit that the worker declared, if any.
+        is_stopping: Whether the attempt has timed out, and only waits for its handler to stop. It is not renewed.
     """
 
     token: str
@@ -53,6 +54,7 @@ class Lease(msgspec.Struct, eq=False, gc=False):
     cancel: str | None = None
     overdue_ms: float = math.inf
     max_stalled: int | None = None
+    is_stopping: bool = False
 
     def adopt(self, options: LeaseOptions) -> None:
         """Apply the worker's options (rule 1.19). The store decides whether the stall limit applies."""
@@ -140,6 +142,12 @@ class Leases:
         self._by_token[token].overdue_ms = at_ms
         self._timeouts.set(token, at_ms)
 
+    def await_stop(self, lease: Lease, until_ms: float) -> None:
+        """Keep the lease of an attempt that has timed out until this time, although its worker no longer renews it."""
+        lease.is_stopping = True
+        lease.expires_ms = until_ms
+        self.set_timeout(lease.token, until_ms)
+
     def restore(self, held: protocol.HeldLease, now_ms: float, wall_ms: int) -> None:
         """Restore a lease at startup, with its full duration and its full timeout (rule 1.5).
 
@@ -168,6 +176,8 @@ class Leases:
         lease = self._by_token.get(ref.token)
         if lease is None or lease.number != ref.number:
             return None
+        if lease.is_stopping:
+            return lease
         lease.expires_ms = now_ms + lease.lease_ms
         if worker_id and worker_id != lease.worker_id:
             self._forget_worker(lease)

@@ -46,13 +46,15 @@ _ENDED_BY_BROKER: Final = {
 class _Outgoing:
     """The deliveries and interrupts produced by one commit. Each attempt gets at most one interrupt."""
 
-    __slots__ = ("deliveries", "interrupts", "targets")
+    __slots__ = ("deliveries", "interrupts", "stopping", "targets")
 
     def __init__(self) -> None:
         self.deliveries: dict[Session, list[Delivery]] = {}
         self.targets: dict[int, tuple[int, list[Delivery]] | None] = {}
         """Maps `Slot.handle` to the pool ID and the worker's delivery list, or to None if there is no session."""
         self.interrupts: dict[str, tuple[Session, Interrupt]] = {}
+        self.stopping: set[str] = set()
+        """The tokens of the attempts that have timed out, but keep their leases for now."""
 
     def notices(self) -> Iterator[tuple[Peer, Notice]]:
         """Yield the notices to send. Interrupts go first, because they may free capacity for the deliveries."""
@@ -252,7 +254,8 @@ class Memory:
             self._start(starts, mono, now_ms, out)
         self.scheduler.committed()
         # The store emits no Freed effect if the job no longer exists, so end those leases explicitly.
-        self.leases.end_all(iteration.reaped)
+        if iteration.reaped:
+            self.leases.end_all(token for token in iteration.reaped if token not in out.stopping)
         iteration.notices.before += out.notices()
         for waiting, started in iteration.claims.items():
             response = Claimed(started)
@@ -357,6 +360,11 @@ class Memory:
                 self._telemetry.contained(subject, error)
             case protocol.QueueDeleted(queue):
                 self._telemetry.forget(queue)
+            case protocol.Overdue(token, wait_ms):
+                if (lease := self.leases.find(token)) is not None:
+                    self.leases.await_stop(lease, self._clock.monotonic_ms() + wait_ms)
+                    self._interrupt(lease, InterruptCause.ATTEMPT_TIMEOUT, "", out)
+                    out.stopping.add(token)
             case protocol.Interrupted():
                 lease = self.leases.find(effect.token)
                 if lease is None:

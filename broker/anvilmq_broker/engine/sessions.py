@@ -220,6 +220,8 @@ class Sessions:
         lease = self._leases.renew(ref, worker_id, self._clock.monotonic_ms())
         if lease is None:
             return Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.LEASE_LOST)
+        if lease.is_stopping:
+            return Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.ATTEMPT_TIMEOUT)
         if lease.cancel is None:
             return None
         return Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.CANCEL_REQUESTED, lease.cancel)

@@ -59,5 +59,7 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "parameter_fields",
     "template_failures",
     "run_times",
+    "retry_plans",
+    "stopped_handlers",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

@@ -24,7 +24,7 @@ from anvilmq_broker.domain.messages.deduplication import (
     ReleaseDeduplication,
 )
 from anvilmq_broker.domain.messages.events import Position
-from anvilmq_broker.domain.messages.flows import AddFlows, CancelFlow, MergeFlow, RetryFlow
+from anvilmq_broker.domain.messages.flows import AddFlows, CancelFlow, MergeFlow, PlanRetry, RetryFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune, Reap, ResumeBroker, Trim
@@ -110,6 +110,7 @@ _HANDLERS: dict[type, Handler] = {
     MergeFlow: _each(merges.merge),
     CancelFlow: _each(cancellations.cancel_flow),
     RetryFlow: _each(retries.retry_flow),
+    PlanRetry: _each(retries.describe),
     UpdateQueue: _each(settings.update),
     ApplyQueue: _each(settings.apply),
     ResetQueue: _each(settings.reset),

@@ -79,8 +79,9 @@ class Staged(msgspec.Struct):
         follow_ups: Jobs that have yet to be added for jobs that failed permanently.
         finished_steps: Steps that finished or were deleted, whose dependents have yet to be noted in `graph_nodes`.
         graph_nodes: Nodes of graphs that may be able to proceed.
-        slot_watches: Whether the `slots` table now watches a job, for each job number where that has changed.
+        run_slot_watches: Whether the `slots` table now watches a job, for each job number where that has changed.
         ended_watches: Watched jobs that finished or were deleted, whose slots have yet to be examined.
+        waiting_cleanups: Whether a flow's clean-up may now be waiting for a slot, for each flow where that has changed.
         graph_work: Units of work spent on graphs so far.
         producers: Latest response per producer. None evicts the producer from the cache.
         responses: The producer responses that this transaction must store.
@@ -112,8 +113,9 @@ class Staged(msgspec.Struct):
     follow_ups: list[tuple[NewJob, Chain]] = []
     finished_steps: list[int] = []
     graph_nodes: set[int] = set()
-    slot_watches: dict[int, bool] = {}
+    run_slot_watches: dict[int, bool] = {}
     ended_watches: set[int] = set()
+    waiting_cleanups: dict[int, bool] = {}
     graph_work: int = 0
     producers: dict[str, LastResponse | None] = {}
     responses: dict[str, Response] = {}
@@ -145,8 +147,9 @@ class Staged(msgspec.Struct):
             follow_ups=list(self.follow_ups),
             finished_steps=list(self.finished_steps),
             graph_nodes=set(self.graph_nodes),
-            slot_watches=dict(self.slot_watches),
+            run_slot_watches=dict(self.run_slot_watches),
             ended_watches=set(self.ended_watches),
+            waiting_cleanups=dict(self.waiting_cleanups),
             producers=dict(self.producers),
             responses=dict(self.responses),
             retained=dict(self.retained),
@@ -186,8 +189,10 @@ class Cache:
         self.running: dict[str, Running] = {}
         self.suspects: set[int] = set()
         """A superset of the active jobs that are suspected of crashing workers (rule 1.14)."""
-        self.slot_watches: set[int] = set()
+        self.run_slot_watches: set[int] = set()
         """A superset of the jobs whose end can free a slot or a place in its line (rule 9.14)."""
+        self.waiting_cleanups: set[int] = set()
+        """A superset of the flows in which clean-up is waiting for a slot (rule 9.11)."""
         self.producers: dict[str, LastResponse] = {}
         self.unfolded = Unfolded(first_event=next_event)
         self.retained: Timers[int] = Timers()
@@ -226,8 +231,10 @@ class Cache:
         self.running.update(staged.started)
         for token in staged.ended:
             self.running.pop(token, None)
-        for number, is_watched in staged.slot_watches.items():
-            (self.slot_watches.add if is_watched else self.slot_watches.discard)(number)
+        if staged.run_slot_watches:
+            _update_members(self.run_slot_watches, staged.run_slot_watches)
+        if staged.waiting_cleanups:
+            _update_members(self.waiting_cleanups, staged.waiting_cleanups)
         self._remember_producers(staged.producers)
         for queue_id, ready_at in staged.next_ready_at.items():
             self.queues[self.queue_names[queue_id]].next_ready_at = ready_at
@@ -292,3 +299,11 @@ class Cache:
         while len(known) > MAX_CACHED_PRODUCERS:
             # Evict the least recently active producer.
             del known[next(iter(known))]
+
+
+def _update_members(members: set[int], changes: dict[int, bool]) -> None:
+    for number, is_member in changes.items():
+        if is_member:
+            members.add(number)
+        else:
+            members.discard(number)

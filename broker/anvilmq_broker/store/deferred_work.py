@@ -50,7 +50,14 @@ class ReleaseHistory(msgspec.Struct, frozen=True, tag="release_history"):
     """Give a page of the runs of deleted schedulers their queues' retention, and add a task for the next page."""
 
 
-Task = InsertFlows | RecomputeGroups | AdvanceGraphs | ReleaseHistory
+class ReviewSlots(msgspec.Struct, frozen=True, tag="review_slots"):
+    """Apply a template's current limit to a page of its waiting runs, and add a task for the next page."""
+
+    template: str
+    after: int = 0
+
+
+Task = InsertFlows | RecomputeGroups | AdvanceGraphs | ReleaseHistory | ReviewSlots
 _decode: Final = msgspec.msgpack.Decoder(Task).decode
 
 

@@ -134,6 +134,13 @@ class Interrupted(msgspec.Struct, frozen=True):
     reason: str = ""
 
 
+class Overdue(msgspec.Struct, frozen=True):
+    """An attempt has timed out, but keeps its lease until its handler stops, for at most `wait_ms` (rule 9.14)."""
+
+    token: str
+    wait_ms: int
+
+
 class Parked(msgspec.Struct, frozen=True):
     """A worker returned a job with a delay. The engine requeues it at `at_ms` by sending `Reap.parked`."""
 
@@ -276,6 +283,7 @@ Effect = (
     | Ended
     | Freed
     | Interrupted
+    | Overdue
     | Parked
     | Expires
     | Queued

@@ -61,7 +61,8 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
         cache.set_controls(queue, controls)
     cache.deferred = cache.deferred.load(db)
     cache.restore_held_at_ms = int(db.scalar("get_restore_hold") or 0)
-    cache.slot_watches = {number for (number,) in db.run("all_slot_watches")}
+    cache.run_slot_watches = {number for (number,) in db.run("all_slot_watches")}
+    cache.waiting_cleanups = {flow for (flow,) in db.run("flows_with_nested_slots")}
     cache.group_counts = dict(db.run("all_group_counts"))
     pinned_counters = {schema.pinned_counter(state) for state in TERMINAL}
     cache.pinned = sum(jobs for key, jobs in cache.counts.items() if counter_of(key) in pinned_counters)
@@ -81,6 +82,9 @@ def _restore_attempt(cache: Cache, row: Row) -> protocol.HeldLease:
         cache.running[token] = Running(
             number, created_ms, queue, name, attempt, worker_id, started_at, flags, key or "", group_id or ""
         )  # fmt: skip
+    if flags & schema.TIMED_OUT:
+        # The attempt only waits for its handler to stop, so it must not get its whole timeout again.
+        timeout_at = started_at + 1
     return protocol.HeldLease(
         number, created_ms, token, queue.name, worker_id, claim_id or "", lease_ms, timeout_at or 0, started_at,
         bool(cancel_requested),

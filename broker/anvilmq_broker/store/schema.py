@@ -43,10 +43,10 @@ COMPENSATES: Final = 1 << 21
 COMPENSATING: Final = 1 << 22
 """The job has been cancelled, and is finishing its compensation."""
 TIMED_OUT: Final = 1 << 23
-"""The graph has passed its deadline."""
+"""The graph has passed its deadline, or the attempt its timeout."""
 GRAPH_SHIFT: Final = 24
 """The position of the seven bits of `Job.graph_flags`."""
-NO_BULK_COMPLETION: Final = (0xFFFF | COMPENSATING | 0xF << GRAPH_SHIFT) & ~(
+NO_BULK_COMPLETION: Final = (0xFFFF | COMPENSATING | TIMED_OUT | 0xF << GRAPH_SHIFT) & ~(
     DATED | RELATIVE_DELAY | RELATIVE_EXPIRY | SINGLETON | NODE | ATTEMPTS_SOURCE | TIMEOUT_SOURCE
 )
 """The bits that exclude a job from bulk completion."""
@@ -79,6 +79,7 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "FLAG_JOBLESS": JOBLESS << GRAPH_SHIFT,
     "FLAG_CLEANING": CLEANING << GRAPH_SHIFT,
     "FLAG_CLEANUP": CLEANUP << GRAPH_SHIFT,
+    "FLAG_OWNER": OWNER << GRAPH_SHIFT,
     "FLAGS_UNOPENED_OWNER": (OWNER | UNRESOLVED) << GRAPH_SHIFT,
     "FLAG_CALLED": CALLED,
     "FLAG_OWN_RETENTION": OWN_RETENTION,

@@ -167,10 +167,18 @@ class Transaction:
         touched = self.staged.touched_groups.setdefault(queue_id, {})
         touched[group_id] = touched.get(group_id, 0) + change
 
-    def watched(self, numbers: Iterable[int]) -> set[int]:
+    @property
+    def has_run_slots(self) -> bool:
+        """Whether any run may hold or await a slot of a template. If not, no statement needs to look for one."""
+        return bool(self.cache.run_slot_watches or self.staged.run_slot_watches)
+
+    def watched_by_run_slots(self, numbers: Iterable[int]) -> set[int]:
         """Return those of the jobs that the `slots` table may be watching."""
-        staged, cached = self.staged.slot_watches, self.cache.slot_watches
-        return {number for number in numbers if staged.get(number, number in cached)} if staged or cached else set()
+        staged = self.staged.run_slot_watches
+        cached = self.cache.run_slot_watches
+        if not staged and not cached:
+            return set()
+        return {number for number in numbers if staged.get(number, number in cached)}
 
     def groups_in(self, key: int) -> int:
         """Return the number of groups under a (queue, state) key, including staged changes."""

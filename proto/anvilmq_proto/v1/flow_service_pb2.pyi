@@ -1,3 +1,4 @@
+from anvilmq_proto.v1 import job_service_pb2 as _job_service_pb2
 from anvilmq_proto.v1 import types_pb2 as _types_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
@@ -444,26 +445,80 @@ class DecideApprovalResponse(_message.Message):
     def __init__(self, decision: _Optional[_Union[Decision, _Mapping]] = ..., existing: bool = ...) -> None: ...
 
 class RetryFlowRequest(_message.Message):
-    __slots__ = ("flow_id", "reset_attempts", "done_step", "done_result_json")
+    __slots__ = ("flow_id", "reset_attempts", "done_step", "done_result_json", "done_steps")
     FLOW_ID_FIELD_NUMBER: _ClassVar[int]
     RESET_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     DONE_STEP_FIELD_NUMBER: _ClassVar[int]
     DONE_RESULT_JSON_FIELD_NUMBER: _ClassVar[int]
+    DONE_STEPS_FIELD_NUMBER: _ClassVar[int]
     flow_id: str
     reset_attempts: bool
     done_step: str
     done_result_json: str
-    def __init__(self, flow_id: _Optional[str] = ..., reset_attempts: bool = ..., done_step: _Optional[str] = ..., done_result_json: _Optional[str] = ...) -> None: ...
+    done_steps: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, flow_id: _Optional[str] = ..., reset_attempts: bool = ..., done_step: _Optional[str] = ..., done_result_json: _Optional[str] = ..., done_steps: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RetryFlowResponse(_message.Message):
-    __slots__ = ("retried_count", "pinned_templates", "later_steps")
+    __slots__ = ("retried_count", "pinned_templates", "later_steps", "warnings", "already_done_steps", "other_failed_steps", "other_failed_count")
     RETRIED_COUNT_FIELD_NUMBER: _ClassVar[int]
     PINNED_TEMPLATES_FIELD_NUMBER: _ClassVar[int]
     LATER_STEPS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    ALREADY_DONE_STEPS_FIELD_NUMBER: _ClassVar[int]
+    OTHER_FAILED_STEPS_FIELD_NUMBER: _ClassVar[int]
+    OTHER_FAILED_COUNT_FIELD_NUMBER: _ClassVar[int]
     retried_count: int
     pinned_templates: _containers.RepeatedScalarFieldContainer[str]
     later_steps: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, retried_count: _Optional[int] = ..., pinned_templates: _Optional[_Iterable[str]] = ..., later_steps: _Optional[_Iterable[str]] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    already_done_steps: _containers.RepeatedScalarFieldContainer[str]
+    other_failed_steps: _containers.RepeatedScalarFieldContainer[str]
+    other_failed_count: int
+    def __init__(self, retried_count: _Optional[int] = ..., pinned_templates: _Optional[_Iterable[str]] = ..., later_steps: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_done_steps: _Optional[_Iterable[str]] = ..., other_failed_steps: _Optional[_Iterable[str]] = ..., other_failed_count: _Optional[int] = ...) -> None: ...
+
+class PlanRetryRequest(_message.Message):
+    __slots__ = ("flow", "job")
+    FLOW_FIELD_NUMBER: _ClassVar[int]
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    flow: RetryFlowRequest
+    job: _job_service_pb2.RetryJobRequest
+    def __init__(self, flow: _Optional[_Union[RetryFlowRequest, _Mapping]] = ..., job: _Optional[_Union[_job_service_pb2.RetryJobRequest, _Mapping]] = ...) -> None: ...
+
+class PlanRetryResponse(_message.Message):
+    __slots__ = ("steps", "truncated", "retried_count", "pinned_templates", "later_steps", "warnings", "already_done_steps")
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    TRUNCATED_FIELD_NUMBER: _ClassVar[int]
+    RETRIED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    PINNED_TEMPLATES_FIELD_NUMBER: _ClassVar[int]
+    LATER_STEPS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    ALREADY_DONE_STEPS_FIELD_NUMBER: _ClassVar[int]
+    steps: _containers.RepeatedCompositeFieldContainer[PlannedStep]
+    truncated: bool
+    retried_count: int
+    pinned_templates: _containers.RepeatedScalarFieldContainer[str]
+    later_steps: _containers.RepeatedScalarFieldContainer[str]
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    already_done_steps: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, steps: _Optional[_Iterable[_Union[PlannedStep, _Mapping]]] = ..., truncated: bool = ..., retried_count: _Optional[int] = ..., pinned_templates: _Optional[_Iterable[str]] = ..., later_steps: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_done_steps: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class PlannedStep(_message.Message):
+    __slots__ = ("job_id", "path", "name", "state", "jobless", "done", "removed")
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    JOBLESS_FIELD_NUMBER: _ClassVar[int]
+    DONE_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    path: str
+    name: str
+    state: _types_pb2.JobState
+    jobless: bool
+    done: bool
+    removed: bool
+    def __init__(self, job_id: _Optional[str] = ..., path: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., jobless: bool = ..., done: bool = ..., removed: bool = ...) -> None: ...
 
 class CancelFlowRequest(_message.Message):
     __slots__ = ("flow_id", "reason", "force")

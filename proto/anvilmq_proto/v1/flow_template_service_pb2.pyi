@@ -206,11 +206,17 @@ class RunFlowTemplateResponse(_message.Message):
     def __init__(self, flow_id: _Optional[str] = ..., existing: bool = ..., content_hash: _Optional[str] = ..., rendered: _Optional[_Union[_types_pb2.FlowNode, _Mapping]] = ...) -> None: ...
 
 class TemplateRuns(_message.Message):
-    __slots__ = ("unpinned", "outdated", "outdated_spec_hashes")
+    __slots__ = ("unpinned", "outdated", "outdated_spec_hashes", "uncounted", "waiting", "oldest_waiting_job_id")
     UNPINNED_FIELD_NUMBER: _ClassVar[int]
     OUTDATED_FIELD_NUMBER: _ClassVar[int]
     OUTDATED_SPEC_HASHES_FIELD_NUMBER: _ClassVar[int]
+    UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_WAITING_JOB_ID_FIELD_NUMBER: _ClassVar[int]
     unpinned: int
     outdated: int
     outdated_spec_hashes: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, unpinned: _Optional[int] = ..., outdated: _Optional[int] = ..., outdated_spec_hashes: _Optional[_Iterable[str]] = ...) -> None: ...
+    uncounted: int
+    waiting: int
+    oldest_waiting_job_id: str
+    def __init__(self, unpinned: _Optional[int] = ..., outdated: _Optional[int] = ..., outdated_spec_hashes: _Optional[_Iterable[str]] = ..., uncounted: _Optional[int] = ..., waiting: _Optional[int] = ..., oldest_waiting_job_id: _Optional[str] = ...) -> None: ...

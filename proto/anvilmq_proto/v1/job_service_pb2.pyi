@@ -356,14 +356,16 @@ class RetryJobRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., reset_attempts: bool = ..., if_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., keep_attempts: bool = ..., lifo: bool = ..., restart: bool = ...) -> None: ...
 
 class RetryJobResponse(_message.Message):
-    __slots__ = ("state", "later_steps", "pinned_templates")
+    __slots__ = ("state", "later_steps", "pinned_templates", "warnings")
     STATE_FIELD_NUMBER: _ClassVar[int]
     LATER_STEPS_FIELD_NUMBER: _ClassVar[int]
     PINNED_TEMPLATES_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     state: _types_pb2.JobState
     later_steps: _containers.RepeatedScalarFieldContainer[str]
     pinned_templates: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ..., later_steps: _Optional[_Iterable[str]] = ..., pinned_templates: _Optional[_Iterable[str]] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ..., later_steps: _Optional[_Iterable[str]] = ..., pinned_templates: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RedriveJobRequest(_message.Message):
     __slots__ = ("job_id",)
@@ -372,16 +374,18 @@ class RedriveJobRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ...) -> None: ...
 
 class RedriveJobResponse(_message.Message):
-    __slots__ = ("job_id", "queue", "state", "later_steps")
+    __slots__ = ("job_id", "queue", "state", "later_steps", "warnings")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     LATER_STEPS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     queue: str
     state: _types_pb2.JobState
     later_steps: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., later_steps: _Optional[_Iterable[str]] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., later_steps: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PromoteJobRequest(_message.Message):
     __slots__ = ("job_id",)
@@ -473,7 +477,7 @@ class RetryJobsRequest(_message.Message):
     def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., keep_attempts: bool = ..., skip_compensated: bool = ...) -> None: ...
 
 class RetryJobsResponse(_message.Message):
-    __slots__ = ("retried_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids")
+    __slots__ = ("retried_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings")
     class SkipReasonsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -488,6 +492,7 @@ class RetryJobsResponse(_message.Message):
     SKIP_REASONS_FIELD_NUMBER: _ClassVar[int]
     COMPENSATED_JOB_IDS_FIELD_NUMBER: _ClassVar[int]
     HANDLED_JOB_IDS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     retried_count: int
     skipped_count: int
     more: bool
@@ -495,7 +500,8 @@ class RetryJobsResponse(_message.Message):
     skip_reasons: _containers.ScalarMap[str, str]
     compensated_job_ids: _containers.RepeatedScalarFieldContainer[str]
     handled_job_ids: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RedriveJobsRequest(_message.Message):
     __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "failed_in", "skip_compensated")
@@ -516,7 +522,7 @@ class RedriveJobsRequest(_message.Message):
     def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., failed_in: _Optional[str] = ..., skip_compensated: bool = ...) -> None: ...
 
 class RedriveJobsResponse(_message.Message):
-    __slots__ = ("redriven_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids")
+    __slots__ = ("redriven_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings")
     class SkipReasonsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -531,6 +537,7 @@ class RedriveJobsResponse(_message.Message):
     SKIP_REASONS_FIELD_NUMBER: _ClassVar[int]
     COMPENSATED_JOB_IDS_FIELD_NUMBER: _ClassVar[int]
     HANDLED_JOB_IDS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     redriven_count: int
     skipped_count: int
     more: bool
@@ -538,7 +545,8 @@ class RedriveJobsResponse(_message.Message):
     skip_reasons: _containers.ScalarMap[str, str]
     compensated_job_ids: _containers.RepeatedScalarFieldContainer[str]
     handled_job_ids: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, redriven_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, redriven_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PromoteJobsRequest(_message.Message):
     __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "include_sleeping")

@@ -352,7 +352,7 @@ class Wait(_message.Message):
     def __init__(self, kind: _Optional[_Union[_types_pb2.CheckpointKind, str]] = ..., name: _Optional[str] = ..., duration_ms: _Optional[int] = ..., signal: _Optional[str] = ..., signals: _Optional[_Iterable[str]] = ..., until_at_ms: _Optional[int] = ..., required_after_turn: _Optional[int] = ...) -> None: ...
 
 class Settlement(_message.Message):
-    __slots__ = ("job_id", "lease_token", "outcome", "result", "result_content_type", "error", "non_retryable", "retry_after_ms", "delay_ms", "reason", "uncounted", "waits", "discarded_failures", "tries_exhausted", "no_handler", "hold", "cancel_calls", "discards_path")
+    __slots__ = ("job_id", "lease_token", "outcome", "result", "result_content_type", "error", "non_retryable", "retry_after_ms", "delay_ms", "reason", "uncounted", "waits", "discarded_failures", "tries_exhausted", "no_handler", "hold", "cancel_calls", "discards_path", "timed_out")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
@@ -371,6 +371,7 @@ class Settlement(_message.Message):
     HOLD_FIELD_NUMBER: _ClassVar[int]
     CANCEL_CALLS_FIELD_NUMBER: _ClassVar[int]
     DISCARDS_PATH_FIELD_NUMBER: _ClassVar[int]
+    TIMED_OUT_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     lease_token: str
     outcome: SettleOutcome
@@ -389,7 +390,8 @@ class Settlement(_message.Message):
     hold: bool
     cancel_calls: bool
     discards_path: bool
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., outcome: _Optional[_Union[SettleOutcome, str]] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., non_retryable: bool = ..., retry_after_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., uncounted: bool = ..., waits: _Optional[_Iterable[_Union[Wait, _Mapping]]] = ..., discarded_failures: _Optional[_Iterable[str]] = ..., tries_exhausted: bool = ..., no_handler: bool = ..., hold: bool = ..., cancel_calls: bool = ..., discards_path: bool = ...) -> None: ...
+    timed_out: bool
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., outcome: _Optional[_Union[SettleOutcome, str]] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., non_retryable: bool = ..., retry_after_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., uncounted: bool = ..., waits: _Optional[_Iterable[_Union[Wait, _Mapping]]] = ..., discarded_failures: _Optional[_Iterable[str]] = ..., tries_exhausted: bool = ..., no_handler: bool = ..., hold: bool = ..., cancel_calls: bool = ..., discards_path: bool = ..., timed_out: bool = ...) -> None: ...
 
 class SettleJobsRequest(_message.Message):
     __slots__ = ("seq", "settlements", "retention")

@@ -55,9 +55,11 @@ _FIELDS_OF_FEATURE: Final = {
     "redrive": "QueueConfig.dead_letter_expired",
     "removed_handlers": "CancelJobRequest.handler_removed",
     "retention_counts": "JobPolicy.keep_completed JobPolicy.keep_failed SettleJobsRequest.retention",
+    "retry_plans": "RetryFlowRequest.done_steps PlanRetryRequest.flow PlanRetryRequest.job",
     "run_limits": "FlowTemplate.concurrency",
     "run_times": "RunFlowTemplateRequest.run_time_ms RunFlowTemplateRequest.time_zone",
     "scheduler_deadlines": "SchedulerSpec.overdue_after_ms SchedulerSpec.latest_waits",
+    "stopped_handlers": "Settlement.timed_out",
     "strict_rate_limits": "RateLimit.strict",
     "template_versions": "FlowTemplate.version RunFlowTemplateRequest.version",
     "worker_settings": "ClaimJobsRequest.lease_ms ClaimJobsRequest.max_stalled RateLimitForRequest.reset_worker_limits",
@@ -70,8 +72,10 @@ _DESCRIPTIONS: Final = {
     "graph": "a flow with steps",
     **dict.fromkeys(("done_step", "done_result_json"), "marking a step as done"),
     **dict.fromkeys(("created_after_at_ms", "created_before_at_ms"), "listing flows by time"),
+    "done_steps": "marking several steps as done",
     "tick_at_ms": "backfill",
     **dict.fromkeys(("run_time_ms", "time_zone"), "setting a run's time or time zone"),
+    **dict.fromkeys(("anvilmq.v1.PlanRetryRequest.flow", "anvilmq.v1.PlanRetryRequest.job"), "a dry run of a retry"),
     "message_id": "sending a message",
     "result_json": "a graph's own result",
     "all": "a list of conditions",
@@ -109,7 +113,8 @@ def of_message(message: Message) -> dict[str, str]:
     for field, value in message.ListFields():
         # Turning a queue's setting off asks nothing of a broker that does not have it.
         if (feature := FEATURE_OF_FIELD.get(field.full_name)) and (value or "QueueConfig" not in field.full_name):
-            needed[_DESCRIPTIONS.get(field.name, field.name)] = feature
+            description = _DESCRIPTIONS.get(field.full_name) or _DESCRIPTIONS.get(field.name, field.name)
+            needed[description] = feature
         if isinstance(value, Message):
             needed |= of_message(value)
         elif field.message_type and not isinstance(value, Mapping):

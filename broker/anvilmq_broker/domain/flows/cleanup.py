@@ -6,6 +6,7 @@ A node that is cancelled or passes its deadline is *stopping* for as long as a c
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -19,6 +20,7 @@ from anvilmq_broker.domain.state import FinishReason, State
 
 DEADLINE_EXCEEDED = "the flow exceeded its time limit"
 CLEANUP_TIMED_OUT = "clean-up exceeded its time limit"
+CLEANUP_TIMED_OUT_IN_LINE = f"{CLEANUP_TIMED_OUT} while it was waiting for a concurrency slot"
 DEFERRED = "CleanupDeferred"
 """The reason that a worker reports while a clean-up step waits for the work of an earlier step to stop."""
 
@@ -70,6 +72,31 @@ def begin(job: Job, limit_ms: int, now_ms: int) -> Change:
     """Let a graph's clean-up steps start. Their time limit replaces the deadline."""
     after = replace(job, graph_flags=job.graph_flags | CLEANING, expires_at_ms=now_ms + limit_ms)
     return Change(job, after, events.Kind.AWAITS_CHILDREN)
+
+
+class Clock(NamedTuple):
+    """The time limit of a graph's clean-up, which stops while that clean-up only waits for slots (rule 9.11).
+
+    A stopped clock has the deadline that applies if it stays stopped for as long as it may, so it needs no other timer.
+
+    Attributes:
+        left_ms: The time that clean-up has left if the clock has stopped, or None if it is running.
+        pause_left_ms: How much longer the clock may stop in total, or None if it has never stopped.
+    """
+
+    expires_at_ms: int
+    left_ms: int | None
+    pause_left_ms: int | None
+
+    def stopped(self, longest_pause_ms: int, now_ms: int) -> Clock:
+        pause_left_ms = longest_pause_ms if self.pause_left_ms is None else self.pause_left_ms
+        left_ms = max(self.expires_at_ms - now_ms, 0)
+        return Clock(self.expires_at_ms + pause_left_ms, left_ms, pause_left_ms)
+
+    def restarted(self, now_ms: int) -> Clock:
+        assert self.left_ms is not None
+        unused_pause_ms = max(self.expires_at_ms - now_ms - self.left_ms, 0)
+        return Clock(self.expires_at_ms - unused_pause_ms, None, unused_pause_ms)
 
 
 def failures(owner: Job, steps: Sequence[Outcome]) -> list[Outcome]:

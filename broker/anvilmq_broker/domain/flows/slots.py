@@ -3,34 +3,53 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import events, ids
-from anvilmq_broker.domain.jobs.job import Change, Job
+from anvilmq_broker.domain.jobs.job import Change, Job, truncate_message
 from anvilmq_broker.domain.jobs.transitions import finish
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import RunLimit
 from anvilmq_broker.domain.state import FinishReason, State
+from anvilmq_common.jobs import SLOT_DIGEST_LENGTH, SLOT_HEADER_PREFIX
 
-HEADER_PREFIX: Final = "anvilmq-slot-"
-TIMED_OUT: Final = "no slot became free within the template's concurrency timeout, so no step has run"
+_NO_SLOT: Final = "no slot became free within the template's concurrency timeout"
+TIMED_OUT: Final = f"{_NO_SLOT}, so no step has run"
+RETRY_TIMED_OUT: Final = f"the retry did not start, because {_NO_SLOT}"
+HANDLER_STOP_MS: Final = 30_000
+"""How long an attempt that has timed out keeps its run's slot, unless its worker reports that it has stopped."""
 
 
 def digest(limit: RunLimit) -> str:
     """Identify the slots that a run competes for. Shared names are separate from the names of templates."""
     identity = (bool(limit.name), limit.name or limit.template, limit.key)
-    return hashlib.sha256(msgspec.msgpack.encode(identity)).hexdigest()[:32]
+    return hashlib.sha256(msgspec.msgpack.encode(identity)).hexdigest()[:SLOT_DIGEST_LENGTH]
+
+
+def header_name(limit: RunLimit) -> str:
+    return SLOT_HEADER_PREFIX + digest(limit)
+
+
+def header(limit: RunLimit, holder: JobRef) -> dict[str, str]:
+    """Name a slot and its holder, so that a runner can wait for the pods of the previous holder."""
+    return {header_name(limit): ids.encode(holder.created_ms, holder.number)}
 
 
 def with_header(nodes: Sequence[NewNode], limit: RunLimit, holder: JobRef) -> list[NewNode]:
-    """Name the slot and its holder on each node, so that a runner can wait for the pods of the previous holder."""
-    header = {HEADER_PREFIX + digest(limit): ids.encode(holder.created_ms, holder.number)}
-    return [replace(node, job=replace(node.job, headers={**(node.job.headers or {}), **header})) for node in nodes]
+    """Add the slot's header to each node."""
+    added = header(limit, holder)
+    return [replace(node, job=replace(node.job, headers={**(node.job.headers or {}), **added})) for node in nodes]
+
+
+def renew_headers(headers: Mapping[str, str] | None, changes: Mapping[str, str | None]) -> dict[str, str] | None:
+    """Apply changes to a job's headers. None removes a header."""
+    merged = {**(headers or {}), **changes}
+    return {name: value for name, value in merged.items() if value is not None} or None
 
 
 def wait(job: Job, limit: RunLimit, new_steps: int, now_ms: int) -> Change:
@@ -39,7 +58,8 @@ def wait(job: Job, limit: RunLimit, new_steps: int, now_ms: int) -> Change:
     return Change(job, after, events.Kind.AWAITS_CHILDREN)
 
 
-def time_out(job: Job, now_ms: int) -> Change:
+def time_out(job: Job, message: str, now_ms: int) -> Change:
     """Fail a graph that has waited too long."""
-    after = finish(replace(job, finish_message=TIMED_OUT), State.FAILED, FinishReason.SLOT_TIMEOUT, now_ms)
+    with_message = replace(job, finish_message=truncate_message(message))
+    after = finish(with_message, State.FAILED, FinishReason.SLOT_TIMEOUT, now_ms)
     return Change(job, after, events.Kind.FAILED)

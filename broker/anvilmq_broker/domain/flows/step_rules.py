@@ -260,7 +260,7 @@ def hold_again(job: Job, pending: int, context: Context, restart: Gate | None, *
         change = replace(change, job=replace(change.job, compensates=False, compensating=False))
     flags = job.graph_flags & ~CLEANING | HELD | (UNRESOLVED if restart is not None or job.graph_flags & OWNER else 0)
     gate = job.gate if restart is None else None if restart == Gate() else restart
-    return replace(change, job=replace(change.job, graph_flags=flags, gate=gate, started_at_ms=0, timed_out=False))
+    return replace(change, job=replace(change.job, graph_flags=flags, gate=gate, started_at_ms=0))
 
 
 def complete(job: Job, result: bytes, now_ms: int, content_type: str = "") -> Change:

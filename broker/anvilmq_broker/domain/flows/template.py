@@ -18,6 +18,7 @@ from anvilmq_broker.domain.flows import conditions, flow, graph, parameters, ref
 from anvilmq_broker.domain.messages.adding import NewJob, PolicyPatch
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.graphs import RunLimit
 from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.messages.schedulers import FlowTarget
 from anvilmq_broker.domain.messages.templates import RunTemplate, TemplateRecord, TemplateSpec, UpsertTemplate
@@ -327,14 +328,35 @@ def render(
         if remaining < 0:
             return _too_large("parameters_json", "the rendered flow", "use smaller parameters")
         nodes.append(rendered)
-    if (limit := template.spec.concurrency) is not None:
-        try:
-            limit = replace(limit, key=substitution.render(limit.key, values, substitution.Budget(_MAX_SLOT_KEY)))
-        except (SubstitutionError, substitution.BudgetExceeded) as error:
-            problem = str(error) or f"its values must total at most {_MAX_SLOT_KEY} bytes; use shorter parameters"
-            return Rejection("PARAMETER_INVALID", f"concurrency.key: {problem}", "parameters_json", {"parameter": ""})
+    if template.spec.concurrency is not None:
+        limit = _render_limit(template.spec.concurrency, values)
+        if isinstance(limit, Rejection):
+            return limit
         nodes[0] = replace(nodes[0], step=replace(graph.step_of(nodes[0]), concurrency=limit))
     return flow.check_size(nodes, bounds) or nodes
+
+
+def limit_for_run(spec: TemplateSpec, given: Mapping[str, msgspec.Raw], run: Run) -> RunLimit | Rejection:
+    """Render a template's limit for a run that may have started with other parameters than the template now has."""
+    assert spec.concurrency is not None
+    in_key = {split_parameter(name)[0] for name in substitution.names(spec.concurrency.key)}
+    needed = [parameter for parameter in spec.parameters if f"params.{parameter.name}" in in_key]
+    known = {parameter.name: given[parameter.name] for parameter in needed if parameter.name in given}
+    known_json = parameters.without_nulls(needed, msgspec.json.encode(known))
+    bound = parameters.bind(needed, known_json.decode())
+    if isinstance(bound, Rejection):
+        return bound
+    values = {f"params.{name}": value for name, value in bound.items()}
+    return _render_limit(spec.concurrency, values | run.values())
+
+
+def _render_limit(limit: RunLimit, values: substitution.Values) -> RunLimit | Rejection:
+    try:
+        key = substitution.render(limit.key, values, substitution.Budget(_MAX_SLOT_KEY))
+    except (SubstitutionError, substitution.BudgetExceeded) as error:
+        problem = str(error) or f"its values must total at most {_MAX_SLOT_KEY} bytes; use shorter parameters"
+        return Rejection("PARAMETER_INVALID", f"concurrency.key: {problem}", "parameters_json", {"parameter": ""})
+    return replace(limit, key=key)
 
 
 def _render_node(

@@ -100,14 +100,15 @@ def stall(job: Job, context: Context, worker_limit: int | None = None) -> Change
 
 def time_out(job: Job, context: Context) -> Change:
     """Fail an attempt that exceeded its timeout, even if the worker is still renewing the lease (rule 1.4)."""
+    stopped = replace(job, timed_out=False)
     if job.cancel_requested:
-        after = stop_cancelled(job, context)
+        after = stop_cancelled(stopped, context)
     elif job.attempt >= job.policy.max_attempts:
-        after = finish(job, State.FAILED, FinishReason.ATTEMPT_TIMEOUT, context.now_ms)
+        after = finish(stopped, State.FAILED, FinishReason.ATTEMPT_TIMEOUT, context.now_ms)
     elif job.starts_exhausted:
-        after = _fail_max_starts(job, "timed out", context)
+        after = _fail_max_starts(stopped, "timed out", context)
     else:
-        after = requeue(job, _backoff_ms(job, context), context)
+        after = requeue(stopped, _backoff_ms(job, context), context)
     event = events.Kind.RETRYING if not after.terminal else _terminal_event(after)
     return end_attempt(job, after, event, AttemptOutcome.TIMED_OUT, context)
 

@@ -110,7 +110,8 @@ class Job(msgspec.Struct, frozen=True):
         compensates: Whether the handler has asked to run again if the job is cancelled (rule 10.10).
         compensating: Whether the job has been cancelled, and is finishing its compensation.
         on_hold: Whether the job is waiting for code that fits its checkpoints (rule 10.11).
-        timed_out: Whether this graph has passed its deadline, and is waiting for clean-up before it fails.
+        timed_out: Whether this graph has passed its deadline, and is waiting for clean-up before it fails. For an active
+            job, whether its attempt has timed out, and is waiting for the handler to stop (rule 9.14).
         called: Whether the job's parent called it, and must be woken when it finishes.
         group_id: The job's group, if any. The group then decides the job's position in the ready queue, so the store
             ignores any position that a transition sets.

@@ -136,6 +136,7 @@ def retry(
         finish_reason=0,
         finish_message="",
         cancel_requested=False,
+        timed_out=False,
         compensates=job.compensates and not job.undoes_cancellation,
         compensating=job.compensating and not job.undoes_cancellation,
         caused_by=None,

@@ -48,6 +48,7 @@ class RedrivenJob(msgspec.Struct, frozen=True, array_like=True, tag=412):
     queue: str
     state: State
     later_steps: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 class EditedJob(msgspec.Struct, frozen=True, array_like=True, tag=410):
@@ -137,6 +138,7 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
         ids: The custom ID, or else the job ID, of each match that was removed, if they were requested. For RETRY and
             REDRIVE, the IDs of the failed jobs that were skipped because of `skip_compensated`.
         handled: In a dry run of RETRY or REDRIVE, the IDs of the failed jobs whose workflows have handled the failure.
+        warnings: The distinct warnings of the retries.
     """
 
     changed: int = 0
@@ -146,3 +148,4 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
     next: BulkCursor | None = None
     ids: list[str] = []
     handled: list[str] = []
+    warnings: tuple[str, ...] = ()

@@ -114,6 +114,7 @@ class Settlement(Value, frozen=True):
     hold: bool = False
     cancel_calls: bool = False
     discards_path: bool = False
+    timed_out: bool = False
 
 
 class Retention(Value, frozen=True):

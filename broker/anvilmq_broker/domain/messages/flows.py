@@ -13,6 +13,7 @@ from anvilmq_broker.domain.messages.common import JobRef, LeaseRef, Value
 from anvilmq_broker.domain.messages.graphs import Step, StepInfo
 from anvilmq_broker.domain.messages.jobs import (
     JobRecord,
+    RetryJob,
 )
 from anvilmq_broker.domain.state import ChildFailure, FinishReasonOrZero, State
 
@@ -108,10 +109,10 @@ class CancelledFlow(msgspec.Struct, frozen=True, array_like=True, tag=117):
     signalled: int
 
 
-class DoneStep(Value, frozen=True):
-    """A step to record as completed, by its path or job ID. An empty result means that it has none."""
+class DoneSteps(Value, frozen=True):
+    """Steps to record as completed, each by its path or job ID. Only a single step can have a result."""
 
-    step: str
+    names: tuple[str, ...]
     result: bytes = b""
     token_name: str = ""
 
@@ -125,15 +126,50 @@ class RetryFlow(msgspec.Struct, frozen=True, array_like=True, tag=22):
     flow: JobRef
     reset_attempts: bool = False
     allowed: list[str] | None = None
-    done: DoneStep | None = None
+    done: DoneSteps | None = None
 
 
 class RetriedFlow(msgspec.Struct, frozen=True, array_like=True, tag=119):
-    """The number of jobs that were retried. `later_steps` is as in RetriedJob."""
+    """The number of jobs that were retried. `later_steps` and `warnings` are as in RetriedJob.
+
+    Attributes:
+        already_done: The named steps that were already done.
+        other_failed: If steps were marked as done, the paths of the other failed steps, which run again.
+    """
 
     count: int
     pinned_templates: tuple[str, ...] = ()
     later_steps: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
+    already_done: tuple[str, ...] = ()
+    other_failed: tuple[str, ...] = ()
+    other_failed_count: int = 0
+
+
+class PlanRetry(msgspec.Struct, frozen=True, array_like=True, tag=670):
+    """Describe a retry without applying it. Returns PlannedRetry, or the rejection that the retry would get."""
+
+    retry: RetryFlow | RetryJob
+
+
+class PlannedStep(Value, frozen=True):
+    """A job that a retry resets, marks as done or removes. `state` is its state before the retry."""
+
+    ref: JobRef
+    path: str
+    name: str
+    state: State
+    jobless: bool
+    done: bool
+    removed: bool
+
+
+class PlannedRetry(msgspec.Struct, frozen=True, array_like=True, tag=671):
+    """The result of PlanRetry."""
+
+    steps: list[PlannedStep]
+    truncated: bool
+    summary: RetriedFlow
 
 
 class GetFlow(msgspec.Struct, frozen=True, array_like=True, tag=61):

@@ -67,6 +67,7 @@ class RetriedJob(msgspec.Struct, frozen=True, array_like=True, tag=118):
     state: State
     later_steps: tuple[str, ...] = ()
     pinned_templates: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 class DeleteJob(msgspec.Struct, frozen=True, array_like=True, tag=23):

@@ -39,11 +39,21 @@ class TemplateSpec(Value, frozen=True):
 
 
 class TemplateRuns(Value, frozen=True):
-    """The numbers of unfinished runs that follow a template's edits, and that are pinned to its older revisions."""
+    """Counts of a template's unfinished runs.
+
+    Attributes:
+        unpinned: The runs that follow its edits.
+        outdated: The runs that are pinned to its older revisions.
+        uncounted: The runs that its current concurrency limit does not count.
+        waiting: The runs that are waiting for a slot.
+    """
 
     unpinned: int
     outdated: int
     outdated_spec_hashes: list[str]
+    uncounted: int = 0
+    waiting: int = 0
+    oldest_waiting_job_id: str = ""
 
 
 class TemplateRecord(Value, frozen=True):

@@ -135,6 +135,7 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
         "GetChildrenValues": Rule(("work", "read"), QueueCheck.STORED),
         "ListFlows": Rule(READ, QueueCheck.LIST),
         "RetryFlow": Rule(ADMIN, QueueCheck.STORED),
+        "PlanRetry": Rule(ADMIN, QueueCheck.STORED),
         "CancelFlow": Rule(ADMIN, QueueCheck.STORED),
         "ListApprovals": Rule(READ, QueueCheck.LIST),
         "DecideApproval": Rule(ADD, QueueCheck.STORED),

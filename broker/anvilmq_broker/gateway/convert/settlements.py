@@ -87,6 +87,7 @@ def _parse_other_outcome(item: worker_service_pb2.Settlement, outcome: int, ref:
             reason=reason,
             uncounted=item.uncounted,
             hold=item.hold,
+            timed_out=item.timed_out,
             discards_path=item.discards_path,
             # Workers that do not know the field say so only in their reason.
             no_handler=item.no_handler if item.HasField("no_handler") else "no handler" in reason,

@@ -171,6 +171,7 @@ async def _run(
             batch.next,
             total.ids + batch.ids,
             total.handled + batch.handled,
+            tuple(dict.fromkeys(total.warnings + batch.warnings)),
         )
         listed = len(total.ids) + len(total.handled)
         if total.next is None or listed >= _MAX_IDS or context.clock.monotonic_ms() >= deadline_ms:
@@ -183,7 +184,12 @@ def _skip_fields(result: BulkResult) -> dict[str, Any]:
 
 
 def _retry_skip_fields(result: BulkResult) -> dict[str, Any]:
-    return {**_skip_fields(result), "compensated_job_ids": result.ids, "handled_job_ids": result.handled}
+    return {
+        **_skip_fields(result),
+        "compensated_job_ids": result.ids,
+        "handled_job_ids": result.handled,
+        "warnings": result.warnings,
+    }
 
 
 def _job_filter(call: Call, request: FilterRequest, states: list[State]) -> JobFilter:

@@ -23,7 +23,6 @@ from anvilmq_broker.domain.messages.flows import (
     CancelledFlow,
     Child,
     ChildPage,
-    DoneStep,
     FlowFound,
     FlowKey,
     FlowsFound,
@@ -35,8 +34,6 @@ from anvilmq_broker.domain.messages.flows import (
     MergedFlow,
     MergeFlow,
     NewNode,
-    RetriedFlow,
-    RetryFlow,
 )
 from anvilmq_broker.domain.messages.jobs import JobPage
 from anvilmq_broker.domain.state import State
@@ -282,32 +279,16 @@ async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest)
     )
 
 
-async def retry_flow(context: Context, call: Call, request: pb.RetryFlowRequest) -> pb.RetryFlowResponse:
-    """Retry the failed and cancelled nodes of a flow."""
-    step, result_json = validate.text(request.done_step, "done_step", limits.MAX_REASON_BYTES), request.done_result_json
-    if result_json:
-        if not step:
-            raise invalid("done_result_json", "requires done_step, which names the step that gets this result")
-        validate.json_text(result_json, "done_result_json", limits.MAX_RESULT_BYTES)
-    flow = await _find_flow(context, call, request.flow_id)
-    done = DoneStep(step, result_json.encode(), call.caller.token_name) if step else None
-    command = RetryFlow(flow, request.reset_attempts, call.allowed, done)
-    result = await context.submit(command, RetriedFlow, call.source)
-    return pb.RetryFlowResponse(
-        retried_count=result.count, pinned_templates=result.pinned_templates, later_steps=result.later_steps
-    )
-
-
 async def cancel_flow(context: Context, call: Call, request: pb.CancelFlowRequest) -> pb.CancelFlowResponse:
     """Cancel the unfinished nodes of a flow."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
-    flow = await _find_flow(context, call, request.flow_id)
+    flow = await find_flow(context, call, request.flow_id)
     command = CancelFlow(flow, reason, call.allowed, request.force)
     result = await context.submit(command, CancelledFlow, call.source)
     return pb.CancelFlowResponse(cancelled_count=result.cancelled, signalled_count=result.signalled)
 
 
-async def _find_flow(context: Context, call: Call, flow_id: str) -> JobRef:
+async def find_flow(context: Context, call: Call, flow_id: str) -> JobRef:
     """Resolve a flow ID and authorize the queue of its root."""
     if not flow_id:
         raise required("flow_id")

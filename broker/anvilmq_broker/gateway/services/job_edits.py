@@ -49,7 +49,7 @@ async def redrive_job(context: Context, call: Call, request: pb.RedriveJobReques
     job = await context.submit(RedriveJob(await find_ref(context, call, request.job_id), call.allowed), RedrivenJob)
     job_id = ids.encode(job.ref.created_ms, job.ref.number)
     return pb.RedriveJobResponse(
-        job_id=job_id, queue=job.queue, state=proto_enum(job.state), later_steps=job.later_steps
+        job_id=job_id, queue=job.queue, state=proto_enum(job.state), later_steps=job.later_steps, warnings=job.warnings
     )
 
 

@@ -26,8 +26,6 @@ from anvilmq_broker.domain.messages.jobs import (
     ListJobLogs,
     ListJobs,
     LogPage,
-    RetriedJob,
-    RetryJob,
     WaitJob,
 )
 from anvilmq_broker.domain.queues import retention
@@ -289,27 +287,6 @@ async def cancel_job(context: Context, call: Call, request: pb.CancelJobRequest)
     result = await context.submit(command, CancelledJob, call.source)
     return pb.CancelJobResponse(
         state=proto_enum(result.state), signalled=result.signalled, ended_before=result.ended_before
-    )
-
-
-async def retry_job(context: Context, call: Call, request: pb.RetryJobRequest) -> pb.RetryJobResponse:
-    """Run a finished job again."""
-    check_retry_options(request)
-    if request.if_state and int(request.if_state) not in TERMINAL:
-        raise invalid("if_state", "must be completed, failed or cancelled")
-    ref = await find_ref(context, call, request.job_id)
-    command = RetryJob(
-        ref,
-        request.reset_attempts,
-        restart=request.restart,
-        allowed=call.allowed,
-        if_state=proto_enum(request.if_state),
-        keep_attempts=request.keep_attempts,
-        lifo=request.lifo,
-    )
-    result = await context.submit(command, RetriedJob)
-    return pb.RetryJobResponse(
-        state=proto_enum(result.state), later_steps=result.later_steps, pinned_templates=result.pinned_templates
     )
 
 

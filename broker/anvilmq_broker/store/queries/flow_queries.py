@@ -81,7 +81,7 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
     steps = {number: info for number, (_, info) in infos.items()}
     tree = flow.build_tree(query, (root or job).number, children, partial(records.summaries, cache, db), steps)
     tree = graph_queries.with_items(db, tree) if steps else tree
-    tree = graph_queries.with_slot_waits(cache, db, tree, query.allowed) if cache.slot_watches else tree
+    tree = graph_queries.with_slot_waits(cache, db, tree, query.allowed) if cache.run_slot_watches else tree
     return FlowFound(step_details.add_to(db, tree, now_ms), _progress(db, [job.flow], now_ms)[job.flow].counts, *source)
 
 
@@ -119,6 +119,7 @@ def _progress(db: Database, refs: list[JobRef], now_ms: int) -> dict[JobRef, _Pr
 def _summaries(cache: Cache, db: Database, query: GetFlows, now_ms: int) -> FlowsFound:
     progress = _progress(db, query.flows, now_ms)
     loaded = records.summaries(cache, db, [ref.number for ref in progress])
+    loaded = graph_queries.roots_with_slot_waits(cache, db, loaded, query.allowed)
     roots = {root.number: root for root in approval_queries.with_counts(db, loaded)}
 
     def summarize(ref: JobRef) -> FlowSummary:
@@ -189,7 +190,8 @@ class _Root(msgspec.Struct):
 
 def _list(cache: Cache, db: Database, query: ListFlows, now_ms: int) -> JobPage:
     numbers, cursor = _select_roots(cache, db, query, now_ms)
-    return JobPage(approval_queries.with_counts(db, records.summaries(cache, db, numbers)), cursor)
+    roots = graph_queries.roots_with_slot_waits(cache, db, records.summaries(cache, db, numbers), query.allowed)
+    return JobPage(approval_queries.with_counts(db, roots), cursor)
 
 
 def _select_roots(cache: Cache, db: Database, query: ListFlows, now_ms: int) -> tuple[list[int], int | None]:

@@ -12,7 +12,7 @@ from anvilmq_broker.domain.jobs.job import CLEANING, Job
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import FlowTree
 from anvilmq_broker.domain.messages.graphs import StepKind
-from anvilmq_broker.domain.messages.jobs import Wait
+from anvilmq_broker.domain.messages.jobs import JobRecord, Wait
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.store.cache import Cache
@@ -56,14 +56,14 @@ def explain(db: Database, job: Job) -> Wait | None:
 
 def explain_slot(cache: Cache, db: Database, job: Job, allowed: list[str] | None) -> Wait | None:
     """Return the wait of a held node that is in line for a slot, or whose graph is."""
-    around = db.run("slots_around", job.number) if cache.slot_watches else []
+    around = db.run("slots_around", job.number) if cache.run_slot_watches else []
     waiting = [graph for graph, _, held in around if not held]
     return _slot_waits(cache, db, waiting, allowed).get(min(waiting, default=0))
 
 
 def with_slot_waits(cache: Cache, db: Database, tree: FlowTree, allowed: list[str] | None) -> FlowTree:
     """Return a tree in which each graph that is in line for a slot has its wait."""
-    watched = [node.job.number for node in step_details.walk(tree) if node.job.number in cache.slot_watches]
+    watched = [node.job.number for node in step_details.walk(tree) if node.job.number in cache.run_slot_watches]
     waits = _slot_waits(cache, db, watched, allowed)
 
     def describe(node: FlowTree) -> FlowTree:
@@ -71,6 +71,15 @@ def with_slot_waits(cache: Cache, db: Database, tree: FlowTree, allowed: list[st
         return replace(node, job=job, children=[describe(child) for child in node.children])
 
     return describe(tree) if waits else tree
+
+
+def roots_with_slot_waits(
+    cache: Cache, db: Database, roots: list[JobRecord], allowed: list[str] | None
+) -> list[JobRecord]:
+    """Return the roots of flows, with the wait of each one that is in line for a slot."""
+    watched = [root.number for root in roots if root.number in cache.run_slot_watches]
+    waits = _slot_waits(cache, db, watched, allowed)
+    return [replace(root, wait=waits[root.number]) if root.number in waits else root for root in roots]
 
 
 def _slot_waits(cache: Cache, db: Database, graphs: list[int], allowed: list[str] | None) -> dict[int, Wait]:

@@ -15,7 +15,7 @@ from anvilmq_broker.domain.flows import template
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.templates import TemplateRecord, TemplateRuns, TemplateSpec
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.rows import template_rows
+from anvilmq_broker.store.rows import run_limits, template_rows
 
 _MAX_COUNTED: Final = 1_000
 
@@ -62,8 +62,10 @@ def record(db: Database, stored: template.Template) -> TemplateRecord:
     """Return a template with the counts of its runs."""
     counts = dict[str, int](db.run("count_template_uses", stored.name, _MAX_COUNTED))
     old = {revision: count for revision, count in counts.items() if revision not in ("", stored.revision)}
-    runs = TemplateRuns(counts[""], sum(old.values()), sorted(set(map(_spec_hash, old)) - {""}))
-    return replace(template.record(stored), runs=runs if runs.unpinned or runs.outdated else None)
+    limited = run_limits.count_runs(db, stored) if stored.spec.concurrency else run_limits.RunCounts()
+    runs = TemplateRuns(counts[""], sum(old.values()), sorted(set(map(_spec_hash, old)) - {""}), *limited)
+    has_counts = runs.unpinned or runs.outdated or runs.uncounted or runs.waiting
+    return replace(template.record(stored), runs=runs if has_counts else None)
 
 
 def _spec_hash(revision: str) -> str:

@@ -45,9 +45,10 @@ WHERE d.dependency_id IN (:step_id) ORDER BY d.dependency_id LIMIT :page;
 UPDATE graph_steps SET decision = :decision WHERE job_id = :job_id;
 
 -- name: clear_decisions
--- Delete the decisions of steps that are being retried.
+-- Delete the decisions and the clean-up clocks of nodes that are being retried.
 -- each: id int
-UPDATE graph_steps SET decision = NULL WHERE job_id IN (SELECT :id FROM rows) AND decision IS NOT NULL;
+UPDATE graph_steps SET decision = NULL, cleanup_left_ms = NULL, cleanup_pause_left_ms = NULL
+WHERE job_id IN (SELECT :id FROM rows) AND (decision IS NOT NULL OR cleanup_pause_left_ms IS NOT NULL);
 
 -- name: get_decisions
 -- Get the decisions of these approvals.

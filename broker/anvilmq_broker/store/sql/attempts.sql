@@ -36,6 +36,13 @@ DELETE FROM attempts WHERE job_id IN (SELECT :job_id FROM rows) AND start <= (
     SELECT a.start FROM attempts AS a WHERE a.job_id = attempts.job_id ORDER BY a.start DESC LIMIT 1 OFFSET :kept
 );
 
+-- name: get_attempts_by_start
+-- Load one attempt of each job.
+-- rows: job_id int, start small
+SELECT a.job_id, a.number, a.start, a.worker_id, a.started_at, a.ended_at, a.outcome, a.error_type, a.error_message,
+    a.error_stack, a.error_details
+FROM rows CROSS JOIN attempts AS a ON a.job_id = :job_id AND a.start = :start;
+
 -- name: settled_attempts
 -- Get the outcome that a worker first reported with each lease token, and the job state that was returned.
 -- rows: job_id int, token text

@@ -83,6 +83,15 @@ UPDATE edges SET held = :held FROM rows WHERE edges.parent_id = :parent_id AND e
 SELECT j.id, e.parent_id, j.queue_id FROM jobs AS j CROSS JOIN edges AS e ON e.child_id = j.id
 WHERE j.flow_id = :flow_id AND j.flow_id IS NOT NULL;
 
+-- name: edges_above
+-- List the edges from these jobs up to their roots, each with a flag that is not 0 if the parent is an owner.
+-- each: id int
+WITH RECURSIVE reached (id) AS (
+    SELECT :id FROM rows UNION SELECT e.parent_id FROM reached CROSS JOIN edges AS e ON e.child_id = reached.id
+)
+SELECT e.child_id, e.parent_id, e.key, p.traits & FLAG_OWNER
+FROM reached CROSS JOIN edges AS e ON e.child_id = reached.id CROSS JOIN jobs AS p ON p.id = e.parent_id;
+
 -- name: children_by_key
 -- Find children by their parents and keys.
 -- rows: parent_id int, key text

@@ -143,7 +143,9 @@ SELECT name, info FROM graph_steps WHERE job_id = :job_id;
 
 -- name: export_graph_steps
 -- Export all steps.
-SELECT job_id, flow_id, graph_id, name, optional, cleanup, weight, info, definition, decision FROM graph_steps ORDER BY job_id;
+SELECT job_id, flow_id, graph_id, name, optional, cleanup, weight, info, definition, decision, cleanup_left_ms,
+    cleanup_pause_left_ms
+FROM graph_steps ORDER BY job_id;
 
 -- name: export_graph_dependencies
 -- Export all dependencies.

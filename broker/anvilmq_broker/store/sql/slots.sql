@@ -3,6 +3,16 @@
 -- params: graph_id int
 SELECT held FROM slots WHERE graph_id = :graph_id;
 
+-- name: slots_of_graphs
+-- Get the slot that each of these graphs holds or waits for.
+-- each: id int
+SELECT s.graph_id, s.slot, s.held FROM rows CROSS JOIN slots AS s ON s.graph_id = :id;
+
+-- name: slots_page
+-- List a page of all holders and waiters.
+-- params: after int, page small
+SELECT graph_id, slot, template, held FROM slots WHERE graph_id > :after ORDER BY graph_id LIMIT :page;
+
 -- name: join_slot_line
 -- Put a graph behind the last waiter.
 -- params: graph_id int, slot text, template text, max_holders small, now_ms int
@@ -16,17 +26,15 @@ VALUES (:graph_id, :slot, :template, :max_holders, 0, 1 + coalesce((
 -- params: slot text
 SELECT count(*) FROM slots WHERE held = 1 AND slot = :slot;
 
--- name: first_slot_waiter
--- Find the graph at the head of a line.
--- params: slot text
-SELECT graph_id FROM slots WHERE held = 0 AND slot = :slot ORDER BY place LIMIT 1;
+-- name: first_slot_waiters
+-- List the graphs at the head of a line.
+-- params: slot text, page small
+SELECT graph_id, template, max_holders FROM slots WHERE held = 0 AND slot = :slot ORDER BY place LIMIT :page;
 
--- name: grant_slot
--- Give the first waiter a slot, if its own limit leaves room for it.
--- params: slot text, holders small
-UPDATE slots SET held = 1
-WHERE graph_id = (SELECT graph_id FROM slots WHERE held = 0 AND slot = :slot ORDER BY place LIMIT 1)
-AND max_holders > :holders RETURNING graph_id;
+-- name: grant_slots
+-- Give these waiters their slots.
+-- each: id int
+UPDATE slots SET held = 1 WHERE graph_id IN (SELECT :id FROM rows);
 
 -- name: slots_watching
 -- Find the graphs that watch these jobs.
@@ -80,6 +88,74 @@ WITH RECURSIVE reached (id) AS (
     SELECT :id UNION ALL SELECT e.parent_id FROM reached CROSS JOIN edges AS e ON e.child_id = reached.id
 )
 SELECT s.graph_id, s.slot, s.held FROM reached CROSS JOIN slots AS s ON s.graph_id = reached.id;
+
+-- name: jobs_in_held_slots
+-- Select those jobs that belong to a run that holds a slot. Retention can delete a root's edges, but its flow remains.
+-- each: id int
+WITH RECURSIVE reached (job_id, id) AS (
+    SELECT :id, :id FROM rows
+    UNION ALL SELECT reached.job_id, e.parent_id FROM reached CROSS JOIN edges AS e ON e.child_id = reached.id
+)
+SELECT reached.job_id FROM reached CROSS JOIN slots AS s ON s.graph_id = reached.id WHERE s.held + 0 = 1
+UNION ALL
+SELECT reached.job_id FROM reached CROSS JOIN jobs AS j ON j.id = reached.id CROSS JOIN slots AS s ON s.graph_id = j.flow_id
+WHERE reached.job_id = reached.id AND s.held + 0 = 1;
+
+-- name: template_users
+-- List some of the unfinished graphs that use a template, each with the template that it is itself a root of.
+-- params: name text, page small
+SELECT j.id, j.flow_id, coalesce(f.template, '')
+FROM (SELECT graph_id FROM template_uses WHERE name = :name ORDER BY revision LIMIT :page) AS checked
+CROSS JOIN jobs AS j ON j.id = checked.graph_id LEFT JOIN flows AS f ON f.root_id = j.id;
+
+-- name: nested_template_runs
+-- Find the nested and called runs of a template that are running or in line, among the first jobs of these flows.
+-- params: name text, page small
+-- each: flow_id int
+SELECT id FROM (
+    SELECT j.id, j.name, j.level, j.state, j.traits, j.expires_at
+    FROM rows CROSS JOIN jobs AS j ON j.flow_id = :flow_id AND j.flow_id IS NOT NULL LIMIT :page
+) AS checked
+WHERE name = :name AND level > 1 AND state + 0 < COMPLETED AND traits & FLAG_OWNER <> 0
+AND (traits & FLAGS_UNOPENED_OWNER <> FLAGS_UNOPENED_OWNER OR expires_at IS NOT NULL);
+
+-- name: run_inputs
+-- Get the values that the placeholders of these runs stand for. The parameters of a nested run are its payload.
+-- each: id int
+SELECT j.id, j.created_ms, coalesce(j.tick_ms, j.flow_created_ms), j.scheduler, f.parameters, f.defaults, b.data
+FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id
+LEFT JOIN flows AS f ON f.root_id = j.id;
+
+-- name: unfinished_nodes_of_flow
+-- List the unfinished jobs of a flow, with their parents.
+-- params: flow_id int
+SELECT j.id, e.parent_id, j.state, j.traits, j.started_at, j.expires_at
+FROM jobs AS j LEFT JOIN edges AS e ON e.child_id = j.id
+WHERE j.flow_id = :flow_id AND j.flow_id IS NOT NULL AND j.state + 0 < COMPLETED;
+
+-- name: get_cleanup_clock
+-- Get the state of the clock of a graph's clean-up.
+-- params: job_id int
+SELECT cleanup_left_ms, cleanup_pause_left_ms FROM graph_steps WHERE job_id = :job_id;
+
+-- name: set_cleanup_clock
+-- Stop or restart the clock of a graph's clean-up.
+-- params: job_id int, left_ms int, pause_left_ms int
+UPDATE graph_steps SET cleanup_left_ms = :left_ms, cleanup_pause_left_ms = :pause_left_ms WHERE job_id = :job_id;
+
+-- name: flows_with_nested_slots
+-- List the flows in which a nested or called graph holds or awaits a slot, at startup.
+SELECT j.flow_id FROM slots AS s CROSS JOIN jobs AS j ON j.id = s.graph_id WHERE s.graph_id > 0 AND j.level + 0 > 1;
+
+-- name: get_headers
+-- Load the headers of jobs.
+-- each: id int
+SELECT b.job_id, b.headers FROM rows CROSS JOIN job_bodies AS b ON b.job_id = :id;
+
+-- name: set_headers
+-- Replace the headers of jobs whose run has moved to another slot.
+-- rows: job_id int, headers blob
+UPDATE job_bodies SET headers = :headers FROM rows WHERE job_bodies.job_id = :job_id;
 
 -- name: slot_waits
 -- Describe the waits of those graphs that are in line: the start and the end of each, the number of waiters ahead of

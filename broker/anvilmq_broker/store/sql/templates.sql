@@ -3,6 +3,11 @@
 -- params: name text
 SELECT name, content_hash, owner, spec, created_ms, updated_ms FROM templates WHERE name = :name;
 
+-- name: get_template_spec
+-- Load only the specification of a template.
+-- params: name text
+SELECT spec FROM templates WHERE name = :name;
+
 -- name: get_small_templates
 -- Load the templates with these names, except those above a size.
 -- params: max_bytes int

@@ -48,7 +48,7 @@ async def test_reader_of_a_missing_result_fails_until_the_result_is_given(api):
     assert "without a result" in (await job_named(api, "report")).finish_message
     await mark(api, flow_id, (await job_named(api, "load")).job_id)
     assert (await api.work(), await api.states([flow_id])) == (["report"], [State.COMPLETED])
-    assert "already completed" in await rejection_for(api, flow_id, "load")
+    assert "already completed" in await rejection_for(api, flow_id, "report")
 
 
 @pytest.mark.parametrize(
@@ -128,3 +128,87 @@ async def test_failed_call_of_the_step_does_not_run_again(api):
 async def test_invalid_result_is_rejected(api, fields):
     flow_id = await api.add_graph(step("load"))
     assert "done_result_json" in (await api.rejection("RetryFlow", flow_id=flow_id, **fields)).message
+
+
+async def fail_two_payments(api):
+    flow_id = await api.add_graph(step("pay", for_each=[0, 1, 2]), step("audit"), step("publish", "pay", "audit"))
+    for delivery in await api.claim(10, QUEUE):
+        is_paid = (await api.job(delivery.job_id)).node_key == "0"
+        await api.settle(delivery, "COMPLETE" if is_paid else "FAIL", non_retryable=True)
+    return flow_id
+
+
+@rule("9.15")
+async def test_several_steps_are_marked_together_and_the_other_failures_are_named(api):
+    flow_id = await fail_two_payments(api)
+    response = await api.call("RetryFlow", flow_id=flow_id, done_steps=["pay.1", "pay.2", "pay.1"])
+    assert (response.other_failed_steps, response.other_failed_count) == (["audit"], 1)
+    assert await api.work() == ["audit", "publish"]
+
+
+@rule("9.15")
+async def test_one_step_that_cannot_be_marked_refuses_the_whole_request(api):
+    flow_id = await fail_two_payments(api)
+    before = await api.stored()
+    rejection = await api.rejection("RetryFlow", flow_id=flow_id, done_steps=["pay.1", "pay.0"])
+    assert rejection.message == "step 'pay.0' cannot be marked as done, because it has already completed"
+    assert await api.stored() == before
+
+
+@rule("9.15")
+@pytest.mark.parametrize("result", ["", "1"])
+async def test_repeated_repair_changes_nothing(api, result):
+    flow_id = await api.add_graph(step("load"), step("other"), step("publish", "load"))
+    await api.work(fail=["load", "other"])
+    await mark(api, flow_id, "load", result)
+    assert sorted(await api.work(fail=["other"])) == ["other", "publish"]
+    before = await api.stored()
+    response = await mark(api, flow_id, "load", result)
+    assert (response.retried_count, response.already_done_steps) == (0, ["load"])
+    assert await api.stored() == before
+
+
+@rule("9.15")
+async def test_steps_that_are_already_done_are_ignored_among_others(api):
+    flow_id = await api.add_graph(step("load"), step("other"), step("publish", "load"))
+    await api.work(fail=["load", "other"])
+    await mark(api, flow_id, "load", "")
+    await api.work(fail=["other"])
+    response = await api.call("RetryFlow", flow_id=flow_id, done_steps=["load", "other"])
+    assert response.already_done_steps == ["load"]
+    assert (await api.work(), await api.states([flow_id])) == ([], [State.COMPLETED])
+
+
+async def test_repeated_repair_with_another_result_is_rejected(api):
+    flow_id = await api.add_graph(step("load"))
+    await api.work(fail=["load"])
+    await mark(api, flow_id, "load", "1")
+    rejection = await api.rejection("RetryFlow", flow_id=flow_id, done_step="load", done_result_json="2")
+    assert "already completed with another result" in rejection.message
+
+
+@rule("9.15")
+async def test_wait_for_the_repair_is_not_run_time(api):
+    flow_id = await api.add_graph(step("load"))
+    (delivery,) = await api.claim(1, QUEUE)
+    await api.engine.advance(2_000)
+    await api.settle(delivery, "FAIL")
+    await api.engine.advance(600_000)
+    await mark(api, flow_id, "load")
+    load = await job_named(api, "load")
+    assert load.finished_at_ms == api.clock.wall_ms()
+    assert load.finished_at_ms - load.started_at_ms == 2_000
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"done_steps": ["a", "b"], "done_result_json": "1"}, "done_result_json: applies to one step"),
+        ({"done_steps": ["a"], "done_step": "b"}, "done_steps: cannot be combined"),
+        ({"done_steps": ["a", ""]}, "done_steps[1]: is required"),
+        ({"done_steps": ["a"] * 1_001}, "done_steps: must have at most 1000 steps"),
+    ],
+)
+async def test_invalid_list_of_steps_is_rejected(api, fields, message):
+    flow_id = await api.add_graph(step("load"))
+    assert (await api.rejection("RetryFlow", flow_id=flow_id, **fields)).message.startswith(message)

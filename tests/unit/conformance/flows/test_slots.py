@@ -1,36 +1,20 @@
 """A template can limit its concurrent runs."""
 
-import hashlib
+import asyncio
 import json
 
 import pytest
 
 from anvilmq_broker.domain.state import FinishReason, State, WaitReason
-from anvilmq_broker.gateway.auth.tokens import SCOPES, Caller, Tokens
 from tests.support import restores
 from tests.support.bundles import QUEUE
 from tests.support.graphs import root, step
 from tests.support.rules import rule
-from tests.unit.gateway.harness import GatewayHarness
+from tests.unit.conformance.limited_runs import child, fail_by_call, places, run, team_gateway
 
 
 async def store(api, template="migrate", **concurrency):
     await api.put_template(template, step("work"), finally_steps=[step("unlock")], concurrency=concurrency)
-
-
-async def run(api, template="migrate", **parameters):
-    return (await api.call("RunFlowTemplate", template=template, parameters_json=json.dumps(parameters))).flow_id
-
-
-async def places(api, *flow_ids):
-    """Return each run's place in line, or 0 if it is not waiting."""
-    waits = [(await api.job(flow_id)).wait for flow_id in flow_ids]
-    return [wait.jobs_ahead + 1 if wait.reason == WaitReason.SLOT else 0 for wait in waits]
-
-
-async def child(api, flow_id, key):
-    tree = (await api.call("GetFlow", job_id=flow_id)).root
-    return next(node.job for node in tree.children if node.job.node_key == key)
 
 
 @rule("9.14")
@@ -233,11 +217,8 @@ async def test_scheduler_treats_a_waiting_run_as_unfinished_and_not_started(api,
 
 
 async def test_restricted_token_cannot_share_slots_or_see_a_holder_in_another_queue(api):
-    caller = Caller("team", hashlib.sha256(b"team").digest(), dict.fromkeys(SCOPES, ("team",)))
-    team = GatewayHarness(
-        api.engine, await api.engine.connect(), api.clock, authenticator=Tokens({caller.digest: caller})
-    )
-    token, work = {"authorization": "Bearer team"}, step("work", job={"queue": "team"})
+    team, token = await team_gateway(api, "team")
+    work = step("work", job={"queue": "team"})
     template = {"name": "own", "root": root(work), "concurrency": {"name": "schema"}}
     error = await team.rejection("UpsertFlowTemplate", metadata=token, template=template)
     assert (error.reason, "authorized for every queue" in error.message) == ("SCOPE_MISSING", True)
@@ -355,3 +336,109 @@ async def test_items_that_share_a_slot_do_not_repeat_their_calls_together(api):
     assert (await api.rejection("RetryFlow", flow_id=outer)).reason == "JOB_STATE"
     await api.call("RetryJob", job_id=steps[0])
     assert await api.work(queue="other") == ["extra"]
+
+
+@rule("9.14")
+async def test_retries_in_one_transaction_do_not_share_one_free_slot(api):
+    await api.put_template("migrate", step("work"), concurrency={})
+    failed = []
+    for _ in range(2):
+        failed.append(await run(api))
+        await fail_by_child(api, is_call=True)
+    await asyncio.gather(*(api.call("RetryFlow", flow_id=flow_id) for flow_id in failed), return_exceptions=True)
+    assert await api.work(queue="other") == ["extra"]
+
+
+@rule("9.14")
+@pytest.mark.parametrize("rpc", ["RetryJob", "RetryJobs"])
+async def test_called_job_that_is_itself_retried_runs_without_a_slot_and_gets_a_warning(api, rpc):
+    await api.put_template("migrate", step("work"), concurrency={})
+    await run(api)
+    await fail_by_child(api, is_call=True)
+    await run(api)
+    (extra,) = await api.stored(queue="other")
+    target = {"job_id": extra.job_id} if rpc == "RetryJob" else {"filter": {"queue": "other"}}
+    (warning,) = (await api.call(rpc, **target)).warnings
+    assert "runs without a slot of template 'migrate'" in warning
+    assert await api.work(queue="other") == ["extra"]
+
+
+async def test_filter_retries_the_callers_that_fit_and_skips_the_rest(api):
+    await api.put_template("migrate", step("work"), concurrency={})
+    for _ in range(2):
+        await api.call("AddJob", job={"queue": "callers", "name": "caller"})
+        (caller,) = await api.claim(1, "callers")
+        await api.call_child(caller, template={"name": "migrate"})
+        await fail_by_child(api, is_call=True)
+        await fail_by_call(api, caller)
+    await api.call("AddJob", job={"queue": "callers", "name": "plain"})
+    await api.work(fail=["plain"], queue="callers")
+    response = await api.call("RetryJobs", filter={"queue": "callers"})
+    assert (response.retried_count, response.skipped_count) == (2, 1)
+    assert "concurrency slot" in response.skip_reasons["JOB_STATE"]
+    assert await api.work(queue="other") == ["extra"]
+
+
+@rule("9.14")
+async def test_retry_that_gets_no_slot_keeps_the_record_of_what_failed(api):
+    steps = step("lock"), step("work", "lock")
+    await api.put_template("migrate", *steps, finally_steps=[step("unlock")], concurrency={"timeout_ms": 5_000})
+    failed = await run(api)
+    for outcome in ("COMPLETE", "FAIL", "FAIL"):
+        await api.settle(*await api.claim(1, QUEUE), outcome, error={"type": "Busy", "message": "try later"})
+    await run(api)
+    await api.call("RetryFlow", flow_id=failed)
+    await api.engine.advance(5_000)
+    did_not_start = "the retry did not start, because no slot became free within the template's concurrency timeout"
+    assert (await api.job(failed)).finish_message == (
+        f"{did_not_start}; clean-up is still owed: 'unlock'; step 'work' had failed (and 1 more): Busy: try later"
+    )
+    assert (await child(api, failed, "work")).finish_message == f"{did_not_start}; the step had failed: Busy: try later"
+    await api.work()
+    await api.call("RetryFlow", flow_id=failed, done_step="work")
+    assert await api.work() == ["unlock"]
+
+
+async def start_cleanup_behind_a_holder(api, *other_steps):
+    """Return a holder's running step, and a flow that has 4 of its 5 seconds left when its clean-up joins the line."""
+    await api.put_template("destroy", step("destroy"), concurrency={"timeout_ms": 20_000})
+    await run(api, "destroy")
+    (holder,) = await api.claim(1, QUEUE)
+    cleanups = [step("report"), step("undo", "report", template="destroy"), *other_steps]
+    flow_id = await api.add_graph(step("test"), finally_steps=cleanups, finally_timeout_ms=5_000)
+    await api.settle(*await api.claim(1, QUEUE))
+    (report,) = await api.claim(1, QUEUE)
+    await api.engine.advance(1_000)
+    await api.settle(report)
+    return holder, flow_id
+
+
+@rule("9.11")
+async def test_clock_of_clean_up_stops_while_it_waits_for_a_slot(api):
+    holder, flow_id = await start_cleanup_behind_a_holder(api)
+    await api.engine.advance(15_000)
+    await api.restart()
+    await api.settle(holder)
+    assert (await api.job(flow_id)).expires_at_ms == api.clock.wall_ms() + 4_000
+    assert (await api.work(), await api.states([flow_id])) == (["destroy"], [State.COMPLETED])
+
+
+@rule("9.11")
+async def test_clock_of_clean_up_runs_while_another_clean_up_step_does(api):
+    _, flow_id = await start_cleanup_behind_a_holder(api, step("notify", job={"queue": "other"}))
+    await api.engine.advance(4_000)
+    job = await api.job(flow_id)
+    assert job.finish_message == "clean-up exceeded its time limit while it was waiting for a concurrency slot"
+
+
+@rule("9.11")
+async def test_clock_of_clean_up_stops_for_one_slot_timeout_in_total(api):
+    holder, flow_id = await start_cleanup_behind_a_holder(api, step("again", "undo", template="destroy"))
+    await run(api, "destroy")
+    await api.engine.advance(15_000)
+    await api.settle(holder)
+    await api.settle(*await api.claim(1, QUEUE))
+    await api.engine.advance(8_900)
+    assert await api.states([flow_id]) == [State.WAITING_CHILDREN]
+    await api.engine.advance(100)
+    assert (await api.job(flow_id)).finish_reason == FinishReason.CLEANUP_FAILED

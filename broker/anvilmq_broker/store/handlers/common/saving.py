@@ -37,6 +37,7 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
     Failures that are `copied` from another system halt no group and cause no follow-up job.
     """
     changes = [deduplication.keep_as_successor(change) if change.job.successor else change for change in changes]
+    # A job can change several times. Its row goes straight from the first state to the last.
     stored = {change.job.number: change.before for change in reversed(changes)}
     latest = {change.job.number: change.job for change in changes}
     save_without_events(tx, [(stored[number], job) for number, job in latest.items()])
@@ -44,37 +45,63 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
     receipts.end_receipts(tx, finished)
     scheduler_results.record(tx.db, finished)
     note_finished_steps(tx, finished)
-    # Suspensions and repeated holds are not stored as attempts, because they would displace the job's errors.
-    ends = [
-        (change.job, change.attempt_end)
-        for change in changes
-        if change.attempt_end is not None
-        and change.attempt_end.record.outcome != AttemptOutcome.SUSPENDED
-        and not (change.before.on_hold and change.job.on_hold and change.attempt_outcome == AttemptOutcome.RELEASED)
-    ]
-    if ends:
-        tx.db.run_rows("insert_attempts", [job_rows.attempt_row(after.number, end) for after, end in ends])
-        for job, end in ends:
-            if job.graph_flags and job.terminal and end.record.error and end.record.error.type == "HandlerRemoved":
-                graph_rows.require(tx.db, job.number)
-        if long_histories := [after.number for after, _ in ends if after.starts > retention.ATTEMPTS_KEPT]:
-            tx.db.run_each("trim_attempts", long_histories, retention.ATTEMPTS_KEPT)
-    if results := [
-        (change.job.number, change.result_content_type or None, change.result) for change in changes if change.result
-    ]:
-        tx.db.run_rows("insert_results", results)
+    _save_attempts(tx, changes)
+    _save_results(tx, changes)
     effects: list[Effect] = []
     for change in changes:
         _update_derived_state(tx, change)
         effects += protocol.effects_of(change)
     roots = {job.number: int(job.state) for job in finished if job.level == 1}
-    effects += template_results.record(tx.db, roots, tx.now_ms, [job for job in finished if job.state is State.FAILED])
+    failed = [job for job in finished if job.state is State.FAILED]
+    effects += template_results.record(tx.db, roots, tx.now_ms, failed)
     effects += retention_counts.check_jobs(tx, finished)
-    if not copied and (unsuccessful := [job for job in finished if job.state is not State.COMPLETED]):
-        if grouped := [job for job in unsuccessful if job.group_id and job.state is State.FAILED]:
-            gate.record_failures(tx, grouped)
-        _stage_follow_ups(tx, unsuccessful)
+    if not copied:
+        _react_to_failures(tx, finished)
     return effects
+
+
+def _save_attempts(tx: Transaction, changes: Sequence[Change]) -> None:
+    """Add the attempts that have ended to their jobs' histories."""
+    ends = [(change.job, change.attempt_end) for change in changes if change.attempt_end and _is_kept(change)]
+    if not ends:
+        return
+    tx.db.run_rows("insert_attempts", [job_rows.attempt_row(job.number, end) for job, end in ends])
+    for job, end in ends:
+        error = end.record.error
+        has_lost_handler = error is not None and error.type == "HandlerRemoved"
+        if has_lost_handler and job.graph_flags and job.terminal:
+            graph_rows.require(tx.db, job.number)
+    long_histories = [job.number for job, _ in ends if job.starts > retention.ATTEMPTS_KEPT]
+    if long_histories:
+        tx.db.run_each("trim_attempts", long_histories, retention.ATTEMPTS_KEPT)
+
+
+def _is_kept(change: Change) -> bool:
+    """Return whether an attempt is stored. Suspensions and repeated holds would displace the job's errors."""
+    assert change.attempt_end is not None
+    if change.attempt_end.record.outcome == AttemptOutcome.SUSPENDED:
+        return False
+    is_still_held = change.before.on_hold and change.job.on_hold
+    return not (is_still_held and change.attempt_outcome == AttemptOutcome.RELEASED)
+
+
+def _save_results(tx: Transaction, changes: Sequence[Change]) -> None:
+    rows = [
+        (change.job.number, change.result_content_type or None, change.result) for change in changes if change.result
+    ]
+    if rows:
+        tx.db.run_rows("insert_results", rows)
+
+
+def _react_to_failures(tx: Transaction, finished: Sequence[Job]) -> None:
+    """Halt the groups of failed jobs, and prepare their follow-up jobs."""
+    unsuccessful = [job for job in finished if job.state is not State.COMPLETED]
+    if not unsuccessful:
+        return
+    grouped = [job for job in unsuccessful if job.group_id and job.state is State.FAILED]
+    if grouped:
+        gate.record_failures(tx, grouped)
+    _stage_follow_ups(tx, unsuccessful)
 
 
 def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
@@ -95,7 +122,7 @@ def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
 
 def note_finished_steps(tx: Transaction, jobs: Sequence[Job]) -> None:
     """Have the dependents and the slots of these jobs examined after the handler, and release their templates."""
-    tx.staged.ended_watches |= tx.watched(job.number for job in jobs)
+    tx.staged.ended_watches |= tx.watched_by_run_slots(job.number for job in jobs)
     graphs = [job.number for job in jobs if job.graph_flags & OWNER or (job.is_jobless and job.level == 1)]
     template_uses.end(tx.db, graphs)
     tx.staged.finished_steps += [job.number for job in jobs if job.graph_flags and job.level > 1]

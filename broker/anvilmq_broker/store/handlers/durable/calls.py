@@ -15,9 +15,8 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
-from anvilmq_broker.store.handlers.common import deadlocks, removals, saving, subtrees
+from anvilmq_broker.store.handlers.common import deadlocks, saving, subtrees
 from anvilmq_broker.store.handlers.durable.ledger import Ledger
-from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import checkpoint_rows
 from anvilmq_broker.store.transaction import Transaction
 
@@ -40,12 +39,13 @@ def record(tx: Transaction, caller: Job, children: dict[str, JobRef]) -> None:
     ledger.write()
 
 
-def clear(tx: Transaction, job: Job, allowed: list[str] | None) -> list[Effect] | Rejection:
-    """Delete a finished job's checkpoints and signals, and the children that it called (rule 10.6)."""
+def called_jobs(tx: Transaction, job: Job) -> list[Job]:
+    """Return the children that a job called and their descendants, which a restart deletes (rule 10.6)."""
     stored = checkpoint_rows.load(tx.db, [job.number], steps=False)[job.number]
     children = tx.load_many([checkpoint.child.number for checkpoint in stored if checkpoint.child])
-    deleted = subtrees.load(tx, children).jobs if children else []
-    if (rejection := removals.check(deleted, allowed, force=False)) is not None:
-        return rejection
-    tx.db.run("delete_checkpoints", job.number)
-    return removals.delete_all(tx, deleted)
+    called: list[Job] = []
+    while children:
+        trees = subtrees.load(tx, children)
+        called += trees.jobs
+        children = children[len(trees.tops) :]
+    return called

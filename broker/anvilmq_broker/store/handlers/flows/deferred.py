@@ -5,10 +5,10 @@ from __future__ import annotations
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
-from anvilmq_broker.store.deferred_work import AdvanceGraphs, InsertFlows, ReleaseHistory
+from anvilmq_broker.store.deferred_work import AdvanceGraphs, InsertFlows, ReleaseHistory, ReviewSlots
 from anvilmq_broker.store.handlers.common import damage
 from anvilmq_broker.store.handlers.flows import flows
-from anvilmq_broker.store.handlers.graphs import progress
+from anvilmq_broker.store.handlers.graphs import progress, slots
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.maintenance import run_history
 from anvilmq_broker.store.protocol import Applied, Contained, Effect
@@ -26,6 +26,8 @@ def run_next(tx: Transaction, _command: RunDeferred) -> Applied:
             return progress.resume(tx, task)
         if isinstance(task, ReleaseHistory):
             run_history.release_page(tx)
+        elif isinstance(task, ReviewSlots):
+            slots.review(tx, task)
         else:
             gate.recompute_page(tx, task)
     return Applied(Done(), [])

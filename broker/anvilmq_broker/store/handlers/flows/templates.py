@@ -23,9 +23,11 @@ from anvilmq_broker.domain.messages.templates import (
 )
 from anvilmq_broker.domain.queues import queue_scope, receipt
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.deferred_work import ReviewSlots
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.flows import flows, rendering
+from anvilmq_broker.store.handlers.graphs import slots
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.rows import definition_scopes, template_rows, template_uses
 from anvilmq_broker.store.transaction import Transaction
@@ -57,6 +59,8 @@ def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | 
             tx.db.run("keep_template_revision", stored.name, stored.revision)
         template_rows.save(tx.db, decision.after)
         definition_scopes.record_template(tx.db, command.name)
+        if stored is None or stored.spec.concurrency != command.spec.concurrency:
+            slots.review(tx, ReviewSlots(command.name))
     return UpsertedTemplate(template_uses.record(tx.db, decision.after), decision.outcome)
 
 
@@ -91,6 +95,8 @@ def _delete_one(tx: Transaction, command: DeleteTemplate) -> DeletedTemplate | R
     definition_scopes.record_template(tx.db, command.name)
     tx.db.run("keep_template_revision", stored.name, stored.revision)
     tx.db.run("delete_template", command.name)
+    if stored.spec.concurrency is not None:
+        slots.review(tx, ReviewSlots(command.name))
     return DeletedTemplate(True)
 
 

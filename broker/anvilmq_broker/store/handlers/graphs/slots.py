@@ -1,95 +1,151 @@
 """Grants and frees the slots of templates that limit their concurrent runs (rule 9.14).
 
-Each row of `slots` watches one unfinished job of its graph, which is the graph's own job at first. The numbers of the
-watched jobs are cached, so finishing any other job costs no statement.
+Each row of `slots` is a graph that holds a slot or waits in line for one. The row watches one unfinished job of its
+graph, which is the graph's own job at first. The numbers of the watched jobs are cached, so finishing any other job costs
+no statement.
+
+The limit is read from the template whenever a slot is granted, so an edit does not have to change any row. A row's own
+`max_holders` applies only after its template has been deleted.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
+from typing import Final
 
-from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.flows import graph as graph_rules
 from anvilmq_broker.domain.flows import slots
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.graphs import RunLimit
-from anvilmq_broker.store.handlers.common import pins, subtrees
-from anvilmq_broker.store.rows import graph_rows
+from anvilmq_broker.store.deferred_work import ReviewSlots
+from anvilmq_broker.store.handlers.common import pins
+from anvilmq_broker.store.rows.run_limits import CurrentLimits
 from anvilmq_broker.store.transaction import Transaction
+
+_WAITERS_PER_READ: Final = 25
+_ROWS_PER_REVIEW: Final = 100
+_GRANTS_PER_REVIEW: Final = 200
+"""A review step ends with the line in which it reaches this number."""
 
 
 def check_nesting(tx: Transaction, job: Job, limit: RunLimit | None) -> Rejection | None:
     """Reject a nested or called run that could wait for a graph that is waiting for it."""
-    if limit is None or all(slot != slots.digest(limit) for _, slot, _ in tx.db.run("slots_around", job.number)):
+    if limit is None:
+        return None
+    enclosing_slots = {slot for _, slot, _ in tx.db.run("slots_around", job.number)}
+    if slots.digest(limit) not in enclosing_slots:
         return None
     message = "it needs the same slot as a run that contains or calls it; give it another concurrency name or key"
     return Rejection("INVALID_FIELD", message)
 
 
-def check_retry(tx: Transaction, graphs: Sequence[Job], started: Sequence[Job]) -> Rejection | None:
-    """Reject a retry that reopens graphs if it also starts a handler's job, which cannot wait, without a slot."""
-    for job in started if tx.cache.slot_watches or tx.staged.slot_watches else ():
-        if not all(held for _, _, held in tx.db.run("slots_around", job.number)):
-            return rejections.slot_unavailable(job)
-    definitions = graph_rows.definitions(tx.db, [graph.number for graph in graphs]) if graphs else {}
-    limits = {
-        number: limit
-        for number, node in definitions.items()
-        if (limit := graph_rules.step_of(node).concurrency) and not tx.db.scalar("holds_slot", number)
-    }
-    takers, numbers = Counter(map(slots.digest, limits.values())), {job.number for job in started}
-    for graph in (graph for graph in graphs if graph.number in limits):
-        limit = limits[graph.number]
-        slot = slots.digest(limit)
-        if tx.db.scalar("count_slot_holders", slot) + takers[slot] > limit.limit or tx.db.run(
-            "first_slot_waiter", slot
-        ):
-            inside = (job for job in subtrees.descendants(tx, graph) if job.number in numbers)
-            if (rejection := next(map(rejections.slot_unavailable, inside), None)) is not None:
-                return rejection
-    return None
-
-
 def take(tx: Transaction, job: Job, limit: RunLimit) -> bool:
-    """Put a graph in line unless it is there already, and return whether it holds a slot."""
-    if (held := tx.db.scalar("holds_slot", job.number)) is not None:
+    """Put a graph in line unless it is there already, and return whether it may start."""
+    held = tx.db.scalar("holds_slot", job.number)
+    if held is not None:
         return bool(held)
+    limits = CurrentLimits(tx.db)
+    if limits.max_holders(limit.template, limit.limit) is None:
+        return True
     slot = slots.digest(limit)
     tx.db.run("join_slot_line", job.number, slot, limit.template, limit.limit, tx.now_ms)
-    tx.staged.slot_watches[job.number] = True
-    granted = _grant(tx, slot)
+    tx.staged.run_slot_watches[job.number] = True
+    granted = _grant(tx, slot, limits)
     tx.staged.graph_nodes.update(granted - {job.number})
     return job.number in granted
 
 
+def has_room(tx: Transaction, slot: str, runs: int, max_holders: int) -> bool:
+    """Return whether this many more runs would get a slot at once."""
+    if tx.db.run("first_slot_waiters", slot, 1):
+        return False
+    holders: int = tx.db.scalar("count_slot_holders", slot)
+    return holders + runs <= max_holders
+
+
+def jobs_in_held_slots(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
+    """Return the numbers of those jobs that belong to a run that holds a slot."""
+    nodes = [job.number for job in jobs if job.flow is not None]
+    if not nodes or not tx.has_run_slots:
+        return set()
+    return {number for (number,) in tx.db.run_each("jobs_in_held_slots", nodes)}
+
+
 def release_finished(tx: Transaction) -> None:
     """Examine the graphs whose watched jobs have ended, and pass on the slots of those that have no unfinished job."""
-    staged, finished = tx.staged, list[int]()
-    ended, staged.ended_watches = sorted(staged.ended_watches), set()
-    staged.slot_watches |= dict.fromkeys(ended, False)
+    staged = tx.staged
+    ended = sorted(staged.ended_watches)
+    staged.ended_watches = set()
+    for number in ended:
+        staged.run_slot_watches[number] = False
+    finished = []
     for graph, held in tx.db.run_each("slots_watching", ended):
-        if held and (remaining := tx.db.scalar("unfinished_job_of_graph", graph)) is not None:
-            tx.db.run("set_slot_watch", graph, remaining)
-            staged.slot_watches[remaining] = True
-        else:
+        # A waiter watches only its own job, so it leaves the line when that ends.
+        remaining = tx.db.scalar("unfinished_job_of_graph", graph) if held else None
+        if remaining is None:
             finished.append(graph)
+        else:
+            tx.db.run("set_slot_watch", graph, remaining)
+            staged.run_slot_watches[remaining] = True
     release(tx, finished)
 
 
 def release(tx: Transaction, graphs: Sequence[int]) -> None:
     """Take graphs out of their slots or lines, and have the next waiters examined."""
-    freed = tx.db.run_each("delete_slots", graphs) if graphs else ()
-    if freed and tx.staged.pinned and (pinned := tx.db.run_each("pinned_jobs_of_graphs", graphs)):
-        pins.unpin(tx, sorted({number for (number,) in pinned}))
-    for (slot,) in sorted(set(freed)):
-        tx.staged.graph_nodes |= _grant(tx, slot)
+    if not graphs:
+        return
+    freed = {slot for (slot,) in tx.db.run_each("delete_slots", graphs)}
+    if freed and tx.staged.pinned:
+        # Retention keeps the parents inside a nested run for as long as that run holds a slot.
+        pinned = {number for (number,) in tx.db.run_each("pinned_jobs_of_graphs", graphs)}
+        if pinned:
+            pins.unpin(tx, sorted(pinned))
+    limits = CurrentLimits(tx.db)
+    for slot in sorted(freed):
+        tx.staged.graph_nodes |= _grant(tx, slot, limits)
 
 
-def _grant(tx: Transaction, slot: str) -> set[int]:
-    """Give slots to the first waiters for as long as their own limits allow, and return those graphs."""
-    granted, holders = set[int](), tx.db.scalar("count_slot_holders", slot)
-    while (graph := tx.db.scalar("grant_slot", slot, holders + len(granted))) is not None:
-        granted.add(graph)
-    return granted
+def review(tx: Transaction, task: ReviewSlots) -> None:
+    """Apply a template's edited limit to one page of waiters, and leave the next page to a deferred task.
+
+    The waiters can be in any number of lines, because each key has its own.
+    """
+    if not tx.has_run_slots:
+        return
+    rows = tx.db.run("slots_page", task.after, _ROWS_PER_REVIEW)
+    next_after = rows[-1][0] if len(rows) == _ROWS_PER_REVIEW else None
+    waiters = {graph: slot for graph, slot, template, held in rows if template == task.template and not held}
+    limits = CurrentLimits(tx.db)
+    if waiters and limits.max_holders(task.template, 1) is None:
+        # They leave the line instead of getting slots, because a shared line can have other templates' runs in front.
+        release(tx, list(waiters))
+        tx.staged.graph_nodes.update(waiters)
+    else:
+        granted: set[int] = set()
+        for slot in dict.fromkeys(waiters.values()):
+            granted |= _grant(tx, slot, limits)
+            if len(granted) >= _GRANTS_PER_REVIEW:
+                next_after = task.after
+                break
+        tx.staged.graph_nodes |= granted
+    if next_after is not None:
+        tx.staged.deferred = tx.staged.deferred.add(tx.db, ReviewSlots(task.template, next_after))
+
+
+def _grant(tx: Transaction, slot: str, limits: CurrentLimits) -> set[int]:
+    """Give slots to the first waiters for as long as their templates' limits allow, and return those graphs."""
+    holders = tx.db.scalar("count_slot_holders", slot)
+    granted: set[int] = set()
+    while True:
+        admitted = []
+        for graph, template, own_limit in tx.db.run("first_slot_waiters", slot, _WAITERS_PER_READ):
+            max_holders = limits.max_holders(template, own_limit)
+            if max_holders is not None and holders >= max_holders:
+                break
+            admitted.append(graph)
+            holders += 1
+        if admitted:
+            tx.db.run_each("grant_slots", admitted)
+        granted.update(admitted)
+        if len(admitted) < _WAITERS_PER_READ:
+            return granted

@@ -19,7 +19,7 @@ from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import Step, StepKind
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import saving, subtrees
-from anvilmq_broker.store.handlers.graphs import expansion, outcomes, slots
+from anvilmq_broker.store.handlers.graphs import cleanup_clocks, expansion, outcomes, slots
 from anvilmq_broker.store.handlers.running import reports
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import checkpoint_rows, graph_rows
@@ -113,7 +113,8 @@ class Wave:
         changes = saving.ChangeBuffer(tx, [change.before for change in self._changes])
         for change in self._changes:
             changes.apply(change)
-        return self._effects + changes.write()
+        effects = self._effects + changes.write()
+        return effects + cleanup_clocks.review(tx, self._jobs.values())
 
     def _load_progress(self, loop: int, step: Step) -> tuple[int, dict[int, str]]:
         """Return a loop's number of failures if that exceeds its limit, or else 0, and the items to skip or release."""
@@ -303,6 +304,7 @@ class Wave:
         if step.concurrency and not job.is_stopping and not slots.take(self._tx, job, step.concurrency):
             if not job.awaits_slot:
                 self._changes.append(slot_rules.wait(job, step.concurrency, created, self._tx.now_ms))
+                cleanup_clocks.note_waiter(self._tx, job)
             return
         self._changes.append(step_rules.start(job, self._tx.now_ms, new_items=created, timeout_ms=step.timeout_ms))
         self._tx.staged.graph_nodes.update(

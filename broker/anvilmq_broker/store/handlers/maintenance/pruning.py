@@ -151,8 +151,7 @@ def _detach(tx: Transaction, rows: list[Row]) -> tuple[list[Row], list[Effect]]:
 def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
     """Delete the jobs that nothing needs. Return their number, and whether that released any pinned children."""
     deleted, needed, remembered = list[int](), list[int](), list[int]()
-    has_slots = tx.cache.slot_watches or tx.staged.slot_watches
-    unneeded = [number for number, is_needed, *_ in rows if not is_needed] if has_slots else []
+    unneeded = [number for number, is_needed, *_ in rows if not is_needed] if tx.has_run_slots else []
     in_slots = {number for (number,) in tx.db.run_each("parents_in_slots", unneeded)} if unneeded else ()
     for number, is_needed, queue_id, state, prune_at, is_remembered in rows:
         if is_needed or number in in_slots:

@@ -12,15 +12,23 @@ from anvilmq_broker.domain import ids, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import step_rules
 from anvilmq_broker.domain.jobs.job import Job
-from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor, BulkResult, RedriveJob
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor, BulkResult, RedriveJob, RedrivenJob
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.common import removals, reservations, subtrees
 from anvilmq_broker.store.handlers.common.subtrees import Subtrees
 from anvilmq_broker.store.handlers.durable import suspensions
-from anvilmq_broker.store.handlers.managing import bulk_selection, cancellations, edits, obliteration, redrives, retries
+from anvilmq_broker.store.handlers.managing import (
+    bulk_selection,
+    cancellations,
+    edits,
+    obliteration,
+    redrives,
+    retries,
+    retry_plans,
+)
 from anvilmq_broker.store.handlers.managing.bulk_selection import HANDLED, MAX_JOBS, Selection
-from anvilmq_broker.store.handlers.managing.graph_retries import StoredGraph
+from anvilmq_broker.store.handlers.managing.graph_retries import Reset, StoredGraph
 from anvilmq_broker.store.protocol import BLOCKED, Applied, Effect, administered
 from anvilmq_broker.store.queries import job_scans, queue_queries
 from anvilmq_broker.store.transaction import Transaction
@@ -99,18 +107,35 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
         if job.graph_flags or trees.parents.get(job.number) in in_graphs:
             in_graphs.add(job.number)
     jobs = [job for job in jobs if job.number not in in_graphs]
-    conflicts = retries.key_conflicts(tx, jobs)
-    if BLOCKED in conflicts.values():
+    allowed = command.filter.allowed
+    refused = retry_plans.key_conflicts(tx, jobs)
+    jobs = [job for job in jobs if job.number not in refused]
+    plan = retry_plans.build(tx, [Reset(jobs)], allowed)
+    if isinstance(plan, Rejection):
+        refused |= _refused_callers(tx, jobs, allowed)
+        jobs = [job for job in jobs if job.number not in refused]
+        plan = retry_plans.build(tx, [Reset(jobs)], allowed)
+    if plan is BLOCKED or BLOCKED in refused.values():
         return Applied(BLOCKED, [])
-    jobs = [job for job in jobs if job.number not in conflicts]
-    _, effects = retries.retry_all(
-        tx,
-        jobs,
-        allowed=command.filter.allowed,
-        reset_attempts=command.reset_attempts,
-        keep_attempts=command.keep_attempts,
-    )
-    return Applied(_result(len(jobs), trees, conflicts, cursor), effects)
+    if isinstance(plan, Rejection):
+        # Each job could be retried alone, but their calls compete for a key or a slot. The oldest one goes first.
+        if len(trees.tops) > 1:
+            return _retry(tx, command, selection.before(trees.tops[1].number))
+        return Applied(_result(0, trees, {trees.tops[0].number: plan}, cursor), [])
+    effects = retries.apply(tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts)
+    result = _result(len(jobs), trees, refused, cursor)
+    return Applied(replace(result, warnings=plan.slots.warnings), effects)
+
+
+def _refused_callers(tx: Transaction, jobs: list[Job], allowed: list[str] | None) -> dict[int, Rejection]:
+    """Return a rejection for each job whose failed calls cannot be retried with it."""
+    refused = {}
+    for job in jobs:
+        if job.durable:
+            plan = retry_plans.build(tx, [Reset([job])], allowed)
+            if isinstance(plan, Rejection):
+                refused[job.number] = plan
+    return refused
 
 
 def _retry_graph(tx: Transaction, command: BulkBatch, selection: Selection, jobs: list[Job]) -> Applied:
@@ -125,17 +150,14 @@ def _retry_graph(tx: Transaction, command: BulkBatch, selection: Selection, jobs
     targets = [graph.jobs[node.number] for node in matching if node.finish_reason not in step_rules.SKIPPED]
     if not (targets := [job for job in targets if job.number > selection.start.after]):
         return Applied(BulkResult(skipped=len(own), next=cursor), [])
-    result = retries.retry_in_graph(
-        tx,
-        graph.plan(targets, command.filter.allowed),
-        reset_attempts=command.reset_attempts,
-        keep_attempts=command.keep_attempts,
-    )
-    if result is BLOCKED:
+    allowed = command.filter.allowed
+    plan = retry_plans.build(tx, [graph.plan(targets, allowed)], allowed)
+    if plan is BLOCKED:
         return Applied(BLOCKED, [])
-    if isinstance(result, Rejection):
-        return Applied(BulkResult(skipped=len(own), skip_reasons={result.reason: result.message}, next=cursor), [])
-    return Applied(BulkResult(result[0], next=cursor), result[1])
+    if isinstance(plan, Rejection):
+        return Applied(BulkResult(skipped=len(own), skip_reasons={plan.reason: plan.message}, next=cursor), [])
+    effects = retries.apply(tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts)
+    return Applied(BulkResult(plan.retried_count, next=cursor, warnings=plan.slots.warnings), effects)
 
 
 def _retryable(
@@ -158,6 +180,7 @@ def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
         return Applied(BLOCKED, [])
     reasons = {HANDLED.reason: HANDLED.message} if handled else {}
     reasons |= {rejection.reason: rejection.message for rejection in skipped}
+    warnings = [text for outcome, _ in results if isinstance(outcome, RedrivenJob) for text in outcome.warnings]
     result = BulkResult(
         len(letters) - len(skipped),
         skipped=len(skipped) + len(compensated) + len(handled),
@@ -165,6 +188,7 @@ def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
         next=selection.next,
         ids=[ids.encode(ref.created_ms, ref.number) for ref in compensated.values()],
         handled=[ids.encode(ref.created_ms, ref.number) for ref in handled.values()],
+        warnings=tuple(dict.fromkeys(warnings)),
     )
     return Applied(result, [effect for _, effects in results for effect in effects])
 

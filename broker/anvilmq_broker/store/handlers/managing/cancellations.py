@@ -11,12 +11,14 @@ from anvilmq_broker.domain.jobs.job import CLEANING, CLEANUP, Job
 from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import CancelFlow, CancelledFlow
+from anvilmq_broker.domain.messages.graphs import Step
 from anvilmq_broker.domain.messages.jobs import CancelJob, CancelledJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.common import damage, saving, subtrees
 from anvilmq_broker.store.handlers.flows import flows
+from anvilmq_broker.store.handlers.managing import slot_timeouts
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.rows import approval_rows, graph_rows
 from anvilmq_broker.store.transaction import Transaction
@@ -59,6 +61,7 @@ def cancel_all(
     force: bool = False,
     target: int = 0,
     timed_out: bool = False,
+    reasons: Mapping[int, str] | None = None,
 ) -> tuple[int, int, list[Effect]]:
     """Cancel jobs in order. Parents must come first, so that they do not react to their children's cancellation.
 
@@ -67,6 +70,7 @@ def cancel_all(
         force: Whether to cancel clean-up steps too, and let no handler compensate.
         target: The job that the request names. It is cancelled even if it is a clean-up step.
         timed_out: Whether the target is a graph that has passed its deadline, and therefore fails.
+        reasons: With `force`, the reasons that replace `reason` for some of the jobs, by number.
 
     Returns:
         The number of cancelled jobs, the number of jobs that were asked to stop or to clean up, and the effects.
@@ -85,7 +89,8 @@ def cancel_all(
         elif is_late:
             change = cleanup.exceed_deadline(current, tx.now_ms)
         elif force:
-            change = lifecycle.cancel(current, reason, tx.now_ms, caused_by)
+            own_reason = reasons.get(job.number, reason) if reasons else reason
+            change = lifecycle.cancel(current, own_reason, tx.now_ms, caused_by)
         else:
             change = lifecycle.cancel_gracefully(current, reason, tx.context, caused_by)
         if change is None:
@@ -104,11 +109,9 @@ def _spare_cleanup(
 ) -> tuple[set[int], dict[int, int]]:
     """Return the jobs that belong to clean-up, and the time limit of each node that must wait for them."""
     is_whole_flow_late = timed_out and jobs[0].level == 1
-    busy = {
-        job.flow.number for job in jobs if job.flow and job.is_jobless and job.pending > 1 and not is_whole_flow_late
-    }
-    owing = {flow for (flow,) in tx.db.run_each("flows_with_cleanup", sorted(busy))} if busy else set[int]()
-    if not owing and not any(job.graph_flags & CLEANUP and not job.terminal for job in jobs):
+    owing = set() if is_whole_flow_late else _flows_owing_cleanup(tx, jobs)
+    has_cleanup = any(job.graph_flags & CLEANUP and not job.terminal for job in jobs)
+    if not owing and not has_cleanup:
         return set(), {}
     edges = tx.db.run_each("ancestor_edges", [job.number for job in jobs if job.level > 1])
     parents = {child: parent for parent, child, *_ in edges}
@@ -116,18 +119,34 @@ def _spare_cleanup(
     definitions = graph_rows.definitions(tx.db, sorted(waiting)) if waiting else {}
     steps = {number: graph.step_of(node) for number, node in definitions.items()}
     # A graph that is still waiting for its slot has nothing to undo, and must not run anything without the slot.
-    if idle := {
-        job.number for job in jobs if job.is_unopened and job.number in steps and steps[job.number].concurrency
-    }:
-        for job in jobs:
-            if parents.get(job.number) in idle:
-                idle.add(job.number)
-        spared, waiting = cleanup.spare([job for job in jobs if job.number not in idle], parents, target, owing)
+    if idle := _jobs_without_slot(jobs, parents, steps):
+        started = [job for job in jobs if job.number not in idle]
+        spared, waiting = cleanup.spare(started, parents, target, owing)
     limits = {number: step.cleanup_limit_ms for number, step in steps.items() if number in waiting}
-    if timed_out and limits.get(target) == 0 and all(job.terminal for job in jobs if job.number in spared):
+    has_own_cleanup = any(not job.terminal for job in jobs if job.number in spared)
+    if timed_out and limits.get(target) == 0 and not has_own_cleanup:
         # Only an outer graph's clean-up needs this wait. Without a limit, a step could defeat the deadline.
-        limits[target] = max(info.cleanup_limit_ms for _, info in graph_rows.infos(tx.db, min(owing)).values())
+        infos = graph_rows.infos(tx.db, min(owing)).values()
+        limits[target] = max(info.cleanup_limit_ms for _, info in infos)
     return spared, limits
+
+
+def _flows_owing_cleanup(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
+    """Return the flows that have an unfinished clean-up step, and a node among these jobs with unfinished children."""
+    busy = {job.flow.number for job in jobs if job.flow and job.is_jobless and job.pending > 1}
+    if not busy:
+        return set()
+    return {flow for (flow,) in tx.db.run_each("flows_with_cleanup", sorted(busy))}
+
+
+def _jobs_without_slot(jobs: Sequence[Job], parents: Mapping[int, int], steps: Mapping[int, Step]) -> set[int]:
+    """Return the limited graphs that have not started, and their descendants. Parents must come first."""
+    idle = set()
+    for job in jobs:
+        is_limited = job.number in steps and steps[job.number].concurrency is not None
+        if (is_limited and job.is_unopened) or parents.get(job.number) in idle:
+            idle.add(job.number)
+    return idle
 
 
 def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
@@ -139,11 +158,14 @@ def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
         return damage.set_aside(tx, job.number, damage.MissingSteps())
     nodes, step = subtrees.descendants(tx, job), graph.step_of(definition)
     if job.awaits_slot:
-        effects = saving.save(tx, slots.time_out(job, tx.now_ms))
-        return effects + cancel_all(tx, nodes, slots.TIMED_OUT, force=True)[2]
+        messages = slot_timeouts.describe(tx, nodes)
+        effects = saving.save(tx, slots.time_out(job, messages.run, tx.now_ms))
+        return effects + cancel_all(tx, nodes, messages.other_steps, force=True, reasons=messages.failed_steps)[2]
     if job.graph_flags & CLEANING:
-        effects = saving.save(tx, cleanup.fail(job, [job.finish_message, cleanup.CLEANUP_TIMED_OUT], tx.now_ms))
-        return effects + cancel_all(tx, nodes, cleanup.CLEANUP_TIMED_OUT, force=True)[2]
+        is_in_line = any(node.awaits_slot for node in nodes)
+        problem = cleanup.CLEANUP_TIMED_OUT_IN_LINE if is_in_line else cleanup.CLEANUP_TIMED_OUT
+        effects = saving.save(tx, cleanup.fail(job, [job.finish_message, problem], tx.now_ms))
+        return effects + cancel_all(tx, nodes, problem, force=True)[2]
     if not job.is_stopping:
         return cancel_all(tx, [job, *nodes], cleanup.DEADLINE_EXCEEDED, target=job.number, timed_out=True)[2]
     # Clean-up no longer waits for the steps that have ignored their cancellation.

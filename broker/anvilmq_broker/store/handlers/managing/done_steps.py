@@ -1,16 +1,17 @@
-"""Records a step as completed without running it, as part of a retry of its flow (rule 9.15)."""
+"""Records steps as completed without running them, as part of a retry of their flow (rule 9.15)."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import step_rules
-from anvilmq_broker.domain.jobs.job import HELD, Job, truncate_message
-from anvilmq_broker.domain.messages.flows import DoneStep
+from anvilmq_broker.domain.jobs.job import HELD, UNRESOLVED, Job, truncate_message
+from anvilmq_broker.domain.messages.flows import DoneSteps
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.common import saving
 from anvilmq_broker.store.protocol import Effect
@@ -18,36 +19,48 @@ from anvilmq_broker.store.transaction import Transaction
 from anvilmq_common.jobs import UNAVAILABLE
 
 
-def find(tx: Transaction, nodes: Sequence[Job], name: str) -> Job | Rejection:
-    """Return the step with this path or job ID, if it can be marked as done. `nodes` starts with the root."""
-    job = _by_name(tx, nodes, name)
-    if job is None:
-        return Rejection("INVALID_FIELD", f"done_step: the flow has no step {name!r}", "done_step")
-    if job.is_jobless:
-        return rejection_for(name, "it has no job of its own; name a step or item inside it, or decide an approval")
-    if not job.graph_flags:
-        return rejection_for(name, "it is not a step of a graph; retry it instead")
-    if not job.terminal:
-        return rejection_for(name, "it has not finished; wait for it, or cancel it first")
-    # A retry clears the start time, so an attempt from before a restart cannot count as a new approval.
-    if not job.started_at_ms:
-        return rejection_for(name, "it was not attempted; retry the flow instead")
-    if job.state is State.COMPLETED:
-        results = tx.db.run_each("get_results", [job.number])
-        if all(content_type != UNAVAILABLE for *_, content_type in results):
-            return rejection_for(name, "it has already completed")
-    return job
+class NamedSteps(NamedTuple):
+    """The steps to mark by the names that the request gave them, and the names of those that are already done."""
+
+    to_mark: dict[str, Job]
+    already_done: tuple[str, ...]
+
+
+def find(tx: Transaction, nodes: Sequence[Job], done: DoneSteps) -> NamedSteps | Rejection:
+    """Look up the named steps, and check that each can be marked as done. `nodes` starts with the root."""
+    jobs = {job.number: job for job in nodes}
+    to_mark: dict[str, Job] = {}
+    already_done = []
+    seen = set()
+    for name in done.names:
+        job = _by_name(tx, jobs, nodes[0], name)
+        if job is None:
+            return Rejection("INVALID_FIELD", f"done_step: the flow has no step {name!r}", "done_step")
+        if job.number in seen:
+            continue
+        seen.add(job.number)
+        if obstacle := _obstacle(job):
+            return rejection_for(name, obstacle)
+        is_done = _is_already_done(tx, name, job, done.result)
+        if isinstance(is_done, Rejection):
+            return is_done
+        if is_done:
+            already_done.append(name)
+        else:
+            to_mark[name] = job
+    return NamedSteps(to_mark, tuple(already_done))
 
 
 def rejection_for(name: str, cause: str) -> Rejection:
     return Rejection("JOB_STATE", f"step {name!r} cannot be marked as done, because {cause}")
 
 
-def _by_name(tx: Transaction, nodes: Sequence[Job], name: str) -> Job | None:
-    jobs = {job.number: job for job in nodes}
-    if (decoded := ids.decode(name)) and (job := jobs.get(decoded[1])) and job.created_ms == decoded[0]:
-        return job
-    number = nodes[0].number
+def _by_name(tx: Transaction, jobs: Mapping[int, Job], root: Job, name: str) -> Job | None:
+    if decoded := ids.decode(name):
+        created_ms, number = decoded
+        if number in jobs and jobs[number].created_ms == created_ms:
+            return jobs[number]
+    number = root.number
     for key in name.split("."):
         if not (rows := tx.db.run_rows("children_by_key", [(number, key)])):
             return None
@@ -55,19 +68,56 @@ def _by_name(tx: Transaction, nodes: Sequence[Job], name: str) -> Job | None:
     return jobs.get(number)
 
 
-def complete(tx: Transaction, earlier: Job, done: DoneStep) -> list[Effect]:
-    """Complete a step that a retry has just reset. `earlier` is its job before that retry."""
-    (held,) = tx.load_many([earlier.number])
+def _obstacle(job: Job) -> str | None:
+    if job.is_jobless:
+        return "it has no job of its own; name a step or item inside it, or decide an approval"
+    if not job.graph_flags:
+        return "it is not a step of a graph; retry it instead"
+    if not job.terminal:
+        return "it has not finished; wait for it, or cancel it first"
+    # A restart makes a step UNRESOLVED until its graph releases it, so an earlier attempt cannot stand in for an approval.
+    if not job.starts or job.graph_flags & UNRESOLVED:
+        return "it was not attempted; retry the flow instead"
+    return None
+
+
+def _is_already_done(tx: Transaction, name: str, job: Job, result: bytes) -> bool | Rejection:
+    """Return whether marking a step would change nothing, or a rejection if the request contradicts its outcome."""
+    if job.state is not State.COMPLETED:
+        return False
+    rows = tx.db.run_each("get_results", [job.number])
+    if any(content_type == UNAVAILABLE for _, _, content_type in rows):
+        return not result
+    # Only a step that was marked as done has a message. Naming any other one is probably a mistake, and ignoring it
+    # would retry the step that the user meant.
+    if not job.finish_message:
+        return rejection_for(name, "it has already completed")
+    if result and result not in [data for _, data, _ in rows]:
+        return rejection_for(name, "it has already completed with another result; retry it to replace that")
+    return True
+
+
+def complete(tx: Transaction, steps: Sequence[Job], done: DoneSteps) -> list[Effect]:
+    """Complete steps that a retry has just reset. `steps` are their jobs before that retry."""
     note = f"marked as done by {done.token_name}" if done.token_name else "marked as done"
-    result = (done.result, "") if done.result else step_rules.unavailable(f"it was {note} without a result")
-    change = step_rules.complete(held, result[0], tx.now_ms, result[1])
-    has_error = earlier.finish_message and earlier.state is not State.COMPLETED
-    job = replace(
-        change.job,
-        finish_message=truncate_message(f"{note} after: {earlier.finish_message}" if has_error else note),
-        graph_flags=held.graph_flags & ~HELD,
-        started_at_ms=earlier.started_at_ms,
-        attempt=earlier.attempt,
-        compensating=False,
-    )
-    return saving.save(tx, replace(change, job=job))
+    if done.result:
+        result, content_type = done.result, ""
+    else:
+        result, content_type = step_rules.unavailable(f"it was {note} without a result")
+    changes = saving.ChangeBuffer(tx, tx.load_many([step.number for step in steps]))
+    for earlier in steps:
+        held = changes.jobs[earlier.number]
+        change = step_rules.complete(held, result, tx.now_ms, content_type)
+        has_error = earlier.finish_message and earlier.state is not State.COMPLETED
+        run_time_ms = max(earlier.finished_at_ms - earlier.started_at_ms, 0) if earlier.started_at_ms else 0
+        job = replace(
+            change.job,
+            finish_message=truncate_message(f"{note} after: {earlier.finish_message}" if has_error else note),
+            graph_flags=held.graph_flags & ~HELD,
+            # The step finishes now, but the time that it waited for its repair is not run time.
+            started_at_ms=tx.now_ms - run_time_ms,
+            attempt=earlier.attempt,
+            compensating=False,
+        )
+        changes.apply(replace(change, job=job))
+    return changes.write()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from typing import Final, NamedTuple
 
@@ -25,26 +25,33 @@ _UNSUCCESSFUL: Final = (State.FAILED, State.CANCELLED)
 _NESTING: Final = (StepKind.TEMPLATE, StepKind.FOR_EACH)
 
 
+class ReopenedRun(NamedTuple):
+    """A finished run of a template that a retry continues. `members` are the numbers of its jobs, apart from calls."""
+
+    template: str
+    members: list[int]
+
+
 class Reset(NamedTuple):
-    """The changes that a retry makes to a graph.
+    """The changes that a retry makes to a graph, or to jobs outside graphs.
 
     Attributes:
-        jobs: The jobs to reset, parents first.
-        restarted: The steps among them that start from scratch, each with the options that apply when it is released.
-        removed: The items and other descendants of those steps.
+        jobs: The jobs to reset, in the order in which they are queued.
+        restarted: The jobs among them that start from scratch, each with the options that apply when it is released.
+        removed: The items and other descendants of those jobs.
         templates: The current template of each graph that continues, or None if a graph around it pins that.
         nesting_steps: For each of those graphs that is a run of its own without a template, the steps that may run one.
+        graphs: The nodes of graphs whose outcomes depend on the retry, whether or not they have finished.
+        reopened: The runs among the jobs, which may have to take a slot again.
     """
 
-    jobs: list[Job]
-    restarted: dict[int, Gate]
-    removed: list[Job]
-    templates: dict[int, Template | None]
-    nesting_steps: dict[int, list[int]]
-
-    @property
-    def pinned_templates(self) -> tuple[str, ...]:
-        return tuple(sorted({one.name for one in self.templates.values() if one and one.spec.pins_runs}))
+    jobs: Sequence[Job]
+    restarted: Mapping[int, Gate] = {}
+    removed: Sequence[Job] = ()
+    templates: Mapping[int, Template | None] = {}
+    nesting_steps: Mapping[int, list[int]] = {}
+    graphs: frozenset[int] = frozenset()
+    reopened: Mapping[int, ReopenedRun] = {}
 
 
 class StoredGraph:
@@ -53,7 +60,7 @@ class StoredGraph:
     def __init__(self, tx: Transaction, root: JobRef, nodes: Sequence[Job] | None = None) -> None:
         self.jobs = {job.number: job for job in (flows.nodes_of(tx, root) if nodes is None else nodes)}
         self._db = tx.db
-        self._done = 0
+        self._done: set[int] = set()
         self._parents = {child: parent for child, parent, _ in tx.db.run("flow_edges", root.number)}
         self._children: defaultdict[int, list[int]] = defaultdict(list)
         for child, parent in self._parents.items():
@@ -97,7 +104,7 @@ class StoredGraph:
             return rejection
         gates = {job.number: self._gate(job) for job in jobs if job.number in restarted}
         templates = self._current_templates(
-            path - restarted, {job.number for job in jobs} - {self._done}, {job.number for job in removed}
+            path - restarted, {job.number for job in jobs} - self._done, {job.number for job in removed}
         )
         if isinstance(templates, Rejection):
             return templates
@@ -106,19 +113,45 @@ class StoredGraph:
             for number, template in templates.items()
             if template is None and self._kind(number) is StepKind.ROOT
         }
-        return Reset(jobs, gates, removed, templates, nesting_steps)
+        runs = self._reopened_runs(job for job in jobs if job.number not in restarted)
+        return Reset(jobs[::-1], gates, removed, templates, nesting_steps, frozenset(path), runs)
 
-    def plan_with_done(self, root: Job, step: Job, name: str, allowed: list[str] | None) -> Reset | Rejection:
-        """Plan a retry of the whole graph that keeps a step's children and checkpoints, because it will not run."""
-        if self._path(step.number)[-1] != root.number:
-            return done_steps.rejection_for(name, "a handler called its graph; retry the caller instead")
-        if not all(job.terminal for job in self._descendants([step.number])):
-            return done_steps.rejection_for(name, "it has unfinished children; wait for them, or cancel them first")
-        self._done = step.number
-        reset = self.plan([root, step], allowed)
-        if isinstance(reset, Reset) and (step.number in reset.restarted or step not in reset.jobs):
-            return done_steps.rejection_for(name, "the retry repeats a step before it; repair that step first")
+    def plan_with_done(self, root: Job, steps: Mapping[str, Job], allowed: list[str] | None) -> Reset | Rejection:
+        """Plan a retry of the whole graph that keeps these steps' children and checkpoints, because they will not run."""
+        for name, step in steps.items():
+            if self._path(step.number)[-1] != root.number:
+                return done_steps.rejection_for(name, "a handler called its graph; retry the caller instead")
+            if not all(job.terminal for job in self._descendants([step.number])):
+                return done_steps.rejection_for(name, "it has unfinished children; wait for them, or cancel them first")
+        self._done = {step.number for step in steps.values()}
+        reset = self.plan([root, *steps.values()], allowed)
+        if isinstance(reset, Rejection):
+            return reset
+        resumed = {job.number for job in reset.jobs} - reset.restarted.keys()
+        for name, step in steps.items():
+            if step.number not in resumed:
+                return done_steps.rejection_for(name, "the retry repeats a step before it; repair that step first")
         return reset
+
+    def _reopened_runs(self, resumed: Iterable[Job]) -> dict[int, ReopenedRun]:
+        runs = {}
+        for job in resumed:
+            steps = self._steps[job.number].values()
+            if not job.terminal or not steps or any(map(self._is_tree_root, steps)):
+                continue
+            if name := self._template_name(job.number):
+                runs[job.number] = ReopenedRun(name, list(self._members(job.number)))
+        return runs
+
+    def _members(self, parent: int) -> Iterator[int]:
+        for child in self._children[parent]:
+            if not self.jobs[child].called:
+                yield child
+                yield from self._members(child)
+
+    def _template_name(self, number: int) -> str:
+        name: str | None = self._infos[number].template or self._db.scalar("template_of_flow", number)
+        return name or ""
 
     def _choose(self, targets: Sequence[Job]) -> set[int]:
         """Return the nodes that must run again: the named ones, and the failures inside every target."""
@@ -127,7 +160,9 @@ class StoredGraph:
         # A graph can be stopped, or run out of time, although no step counts as failed.
         chosen |= {job.number for job in targets if job.finish_reason == FinishReason.CLEANUP_FAILED}
         chosen |= {job.number for job in targets if job.terminal and (job.cancel_requested or job.timed_out)}
-        return chosen | {skipped for number in named for skipped in self._skipped_siblings(number)}
+        # Items of one loop have the same siblings.
+        by_parent = {self._parents.get(number): number for number in named}
+        return chosen | {skipped for number in by_parent.values() for skipped in self._skipped_siblings(number)}
 
     def _restarted(self, chosen: set[int], path: set[int], forced: Sequence[Job]) -> set[int]:
         """Return the nodes that start from scratch, because their inputs may change or the caller asks for it."""
@@ -163,7 +198,7 @@ class StoredGraph:
                 pinned.add(number)
             if not self._steps[number] or not (is_inherited or number in path):
                 continue
-            name = self._infos[number].template or self._db.scalar("template_of_flow", number)
+            name = self._template_name(number)
             current = find(name) if name else None
             if name and (rejection := self._check_version(number, name, current)) is not None:
                 return rejection
@@ -206,7 +241,7 @@ class StoredGraph:
 
     def _failures(self, parent: Job) -> Iterator[int]:
         """Yield the descendants to retry with a node, or inside it if it is still running."""
-        if parent.number == self._done:
+        if parent.number in self._done:
             return
         was_stopped = parent.state is State.CANCELLED or parent.timed_out or parent.cancel_requested
         was_stopped |= parent.finish_reason in (FinishReason.DEADLINE_EXCEEDED, FinishReason.SLOT_TIMEOUT)
@@ -251,7 +286,7 @@ class StoredGraph:
 
     def _keeps_old_result(self, number: int) -> bool:
         """Return whether a node would only repeat its result, from its children or from the steps that its handler saved."""
-        if number == self._done:
+        if number in self._done:
             return False
         has_children = self._kind(number) in (StepKind.FOR_EACH, StepKind.TEMPLATE)
         return (has_children or self.jobs[number].durable) and self.jobs[number].state is State.COMPLETED

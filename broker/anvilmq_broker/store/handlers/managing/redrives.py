@@ -99,7 +99,7 @@ def _retry(
             return outcome
         effects += more
     assert isinstance(outcome, RetriedJob)
-    return RedrivenJob(failed.ref, failed.queue, tx.load_many([failed.number])[0].state, outcome.later_steps)
+    return RedrivenJob(failed.ref, failed.queue, outcome.state, outcome.later_steps, outcome.warnings)
 
 
 def _add(tx: Transaction, body: Body, chain: Chain, effects: list[Effect]) -> RedrivenJob | Rejection:

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.flows.slots import HANDLER_STOP_MS
 from anvilmq_broker.domain.jobs import execution, lifecycle
 from anvilmq_broker.domain.jobs.job import OWNER, Change, Context, Job
-from anvilmq_broker.domain.messages.common import Done
+from anvilmq_broker.domain.messages.common import Done, LeaseRef
 from anvilmq_broker.domain.messages.maintenance import Reap
+from anvilmq_broker.store.handlers.common import saving
 from anvilmq_broker.store.handlers.common.saving import ChangeBuffer
+from anvilmq_broker.store.handlers.graphs import slots
 from anvilmq_broker.store.handlers.managing import cancellations
-from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.protocol import Applied, Effect, Overdue
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -29,7 +34,10 @@ def split(command: Reap) -> Iterator[tuple[int, Reap]]:
 def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
     leases = [*command.undelivered, *command.abandoned, *command.timed_out, *command.stalled]
     numbers = [lease.number for lease in leases] + [ref.number for ref in (*command.expired, *command.parked)]
-    changes = ChangeBuffer(tx, tx.load_many(numbers))
+    jobs = {job.number: job for job in tx.load_many(numbers)}
+    stopping = _await_handlers(tx, jobs, command.timed_out)
+    jobs |= stopping
+    changes = ChangeBuffer(tx, list(jobs.values()))
 
     def stall(job: Job, context: Context) -> Change:
         return execution.stall(job, context, command.stall_limits.get(job.token or ""))
@@ -42,8 +50,10 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
     ):
         for lease in expired_leases:
             job = changes.find(lease)
-            if job is not None and job.token == lease.token:
-                changes.apply(decide(job, tx.context))
+            if job is None or job.token != lease.token or job.number in stopping:
+                continue
+            # However an attempt ends after its timeout, it must count as an attempt that timed out.
+            changes.apply(execution.time_out(job, tx.context) if job.timed_out else decide(job, tx.context))
     graphs = []
     for ref in command.expired:
         job = changes.find(ref)
@@ -55,4 +65,22 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
         job = changes.find(ref)
         if job is not None and (change := lifecycle.unpark(job, tx.context)) is not None:
             changes.apply(change)
-    return changes.write() + [effect for ref in graphs for effect in cancellations.expire_graph(tx, ref)]
+    effects: list[Effect] = [Overdue(job.token, HANDLER_STOP_MS) for job in stopping.values() if job.token]
+    effects += changes.write()
+    for ref in graphs:
+        effects += cancellations.expire_graph(tx, ref)
+    return effects
+
+
+def _await_handlers(tx: Transaction, jobs: Mapping[int, Job], timed_out: Sequence[LeaseRef]) -> dict[int, Job]:
+    """Keep the attempts of runs that hold a slot active until their handlers stop, and return those jobs (rule 9.14)."""
+    overdue = []
+    for lease in timed_out:
+        job = jobs.get(lease.number)
+        if job is not None and job.token == lease.token and not job.timed_out:
+            overdue.append(job)
+    limited = slots.jobs_in_held_slots(tx, overdue)
+    stopping = {number: replace(jobs[number], timed_out=True) for number in sorted(limited)}
+    if stopping:
+        saving.save_without_events(tx, [(jobs[number], job) for number, job in stopping.items()])
+    return stopping

@@ -113,7 +113,7 @@ def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
     """Update the parents of completed flow jobs, and let retention delete the completed jobs' children."""
     db = tx.db
     pins.unpin_children(tx, numbers)
-    tx.staged.ended_watches |= tx.watched(numbers)
+    tx.staged.ended_watches |= tx.watched_by_run_slots(numbers)
     order = {number: at for at, number in enumerate(numbers)}
     freed: dict[int, int] = {}
     last: dict[int, int] = {}

@@ -118,6 +118,11 @@ def _settle_one(
     if job is None:
         return rejections.lease_lost(item, None)
     if job.token == item.token:
+        if job.timed_out or item.timed_out:
+            # The report shows only that the handler has stopped. Its outcome came too late (rule 9.14).
+            timeout = execution.time_out(job, tx.context)
+            changes.apply(timeout)
+            return rejections.lease_lost(item, timeout.job)
         if execution.must_await(job, item):
             return rejections.children_pending(job)
         if suspensions is not None and item.waits and not job.cancel_requested:

@@ -1,0 +1,118 @@
+"""Stops the clock of a graph's clean-up while all of that clean-up is waiting for slots (rule 9.11).
+
+A flow is reviewed after each of its waves, from the time that one of its nested runs joins a line until no clean-up is
+in line. Other flows cost no statement.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.flows import cleanup, graph
+from anvilmq_broker.domain.jobs.job import CLEANING, CLEANUP, HELD, OWNER, UNRESOLVED, Job
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import schema
+from anvilmq_broker.store.handlers.common import saving
+from anvilmq_broker.store.protocol import Effect, Expires
+from anvilmq_broker.store.rows import graph_rows
+from anvilmq_broker.store.transaction import Transaction
+
+_UNOPENED: Final = OWNER | UNRESOLVED
+
+
+class _Node(NamedTuple):
+    """The part of an unfinished job that shows whether it is running or waiting."""
+
+    number: int
+    state: int
+    graph_flags: int
+    has_started: bool
+    has_timer: bool
+
+    @property
+    def awaits_slot(self) -> bool:
+        return self.graph_flags & _UNOPENED == _UNOPENED and self.has_timer
+
+
+_Children = defaultdict[int, list[_Node]]
+
+
+def note_waiter(tx: Transaction, job: Job) -> None:
+    """Have a flow reviewed, because one of its graphs has joined a line and may be part of a clean-up."""
+    if job.flow is not None and job.level > 1:
+        tx.staged.waiting_cleanups[job.flow.number] = True
+
+
+def review(tx: Transaction, jobs: Iterable[Job]) -> list[Effect]:
+    """Stop or restart the clocks in the flows of these jobs."""
+    staged = tx.staged.waiting_cleanups
+    cached = tx.cache.waiting_cleanups
+    if not staged and not cached:
+        return []
+    effects: list[Effect] = []
+    for flow in sorted({job.flow.number for job in jobs if job.flow}):
+        if staged.get(flow, flow in cached):
+            effects += _review_flow(tx, flow)
+    return effects
+
+
+def _review_flow(tx: Transaction, flow: int) -> list[Effect]:
+    rows = tx.db.run("unfinished_nodes_of_flow", flow)
+    tx.staged.graph_work += len(rows) // graph_rows.ROWS_PER_UNIT
+    children: _Children = defaultdict(list)
+    cleaning = []
+    for number, parent, state, traits, started_at, expires_at in sorted(rows):
+        node = _Node(number, state, traits >> schema.GRAPH_SHIFT, bool(started_at), bool(expires_at))
+        children[parent].append(node)
+        if node.graph_flags & CLEANING:
+            cleaning.append(number)
+    effects: list[Effect] = []
+    has_waiters = False
+    for owner in cleaning:
+        steps = [step for step in children[owner] if step.graph_flags & CLEANUP]
+        nodes = list(_with_descendants(steps, children))
+        waiters = [node.number for node in nodes if node.awaits_slot]
+        is_working = any(_is_working(node, children) for node in nodes)
+        effects += _set_clock(tx, owner, [] if is_working else waiters)
+        if waiters:
+            has_waiters = True
+    tx.staged.waiting_cleanups[flow] = has_waiters
+    return effects
+
+
+def _with_descendants(nodes: list[_Node], children: _Children) -> Iterator[_Node]:
+    for node in nodes:
+        yield node
+        yield from _with_descendants(children[node.number], children)
+
+
+def _is_working(node: _Node, children: _Children) -> bool:
+    """Return whether a node has started, and is not just waiting for its children."""
+    if node.state == State.ACTIVE:
+        return True
+    if children[node.number]:
+        return False
+    return node.has_started or not node.graph_flags & HELD
+
+
+def _set_clock(tx: Transaction, number: int, waiters: list[int]) -> list[Effect]:
+    """Stop a graph's clock if its clean-up consists only of these waiters, and otherwise let it run."""
+    ((left_ms, pause_left_ms),) = tx.db.run("get_cleanup_clock", number)
+    is_stopped = left_ms is not None
+    if is_stopped == bool(waiters):
+        return []
+    (owner,) = tx.load_many([number])
+    clock = cleanup.Clock(owner.expires_at_ms, left_ms, pause_left_ms)
+    if waiters:
+        (first_waiter,) = graph_rows.definitions(tx.db, waiters[:1]).values()
+        limit = graph.step_of(first_waiter).concurrency
+        clock = clock.stopped(limit.wait_ms if limit else 0, tx.now_ms)
+    else:
+        clock = clock.restarted(tx.now_ms)
+    tx.db.run("set_cleanup_clock", number, clock.left_ms, clock.pause_left_ms)
+    saving.save_without_events(tx, [(owner, replace(owner, expires_at_ms=clock.expires_at_ms))])
+    return [Expires(number, owner.created_ms, clock.expires_at_ms)]

@@ -1,0 +1,216 @@
+"""Keeps a retry within the concurrency limits of the runs that it reopens (rule 9.14).
+
+A reopened run waits in line again, and holds its steps back meanwhile. It cannot hold back a job or a graph that one of
+its handlers added or called. A retry that repeats such work must therefore take the slot at once, or be refused.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import graph
+from anvilmq_broker.domain.flows import slots as slot_rules
+from anvilmq_broker.domain.jobs.job import OWNER, Job
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.graphs import RunLimit
+from anvilmq_broker.store.handlers.common.ancestry import Ancestry
+from anvilmq_broker.store.handlers.graphs import slots
+from anvilmq_broker.store.handlers.managing.graph_retries import ReopenedRun, Reset
+from anvilmq_broker.store.rows import definition_scopes, graph_rows, job_rows, run_limits, template_rows
+from anvilmq_broker.store.transaction import Transaction
+
+
+class Renewal(NamedTuple):
+    """A reopened run whose template now has other concurrency settings. `members` are the numbers of its jobs."""
+
+    run: JobRef
+    old: RunLimit | None
+    new: RunLimit | None
+    members: list[int]
+
+
+class SlotPlan(NamedTuple):
+    """What a retry does about slots.
+
+    Attributes:
+        renewals: The runs whose settings change, by number.
+        taken: The runs that take their slots at once, each with its limit.
+        warnings: One for each limit that a job is about to run outside of.
+    """
+
+    renewals: Mapping[int, Renewal] = {}
+    taken: Sequence[tuple[Job, RunLimit]] = ()
+    warnings: tuple[str, ...] = ()
+
+
+def plan(tx: Transaction, resets: Sequence[Reset], allowed: list[str] | None) -> SlotPlan | Rejection:
+    """Choose the settings of the reopened runs, and check that no work would start outside its slot."""
+    jobs = {job.number: job for reset in resets for job in reset.jobs}
+    reopened = {number: run for reset in resets for number, run in reset.reopened.items() if number in jobs}
+    handler_jobs = [job for job in jobs.values() if _cannot_wait(job)]
+    ancestry = Ancestry(tx, [*handler_jobs, *(jobs[number] for number in reopened)])
+    runs = _Runs(tx, {*reopened, *ancestry.owners})
+    rejection = runs.renew(reopened, jobs, allowed) or runs.check_nesting(reopened, jobs, ancestry)
+    if rejection is not None:
+        return rejection
+    continued_graphs = {number for reset in resets for number in reset.graphs}
+    needed: dict[int, Job] = {}
+    warnings: dict[str, None] = {}
+    for job in handler_jobs:
+        for number in ancestry.above(job.number):
+            limit = runs.missing_slot(number)
+            if limit is None:
+                continue
+            if number in continued_graphs:
+                needed.setdefault(number, job)
+            else:
+                # The request names a job below the run, and leaves the run itself as it is.
+                warnings[_describe_overlap(limit)] = None
+    if (rejection := runs.check_room(needed, reopened)) is not None:
+        return rejection
+    taken = [(runs.jobs[number], runs.limits[number]) for number in sorted(needed)]
+    return SlotPlan(runs.renewals, taken, tuple(warnings))
+
+
+def _cannot_wait(job: Job) -> bool:
+    """Return whether a retried job starts at once, because no graph around it holds it back."""
+    return job.level > 1 and (job.called or not job.graph_flags)
+
+
+def _describe_overlap(limit: RunLimit) -> str:
+    return (
+        f"a job that a handler added or called runs without a slot of template {limit.template!r}, so it can overlap "
+        "another run; to respect the limit, retry its flow instead"
+    )
+
+
+class _Runs:
+    """The graphs in and around a retry, with their limits and their rows in `slots`."""
+
+    def __init__(self, tx: Transaction, numbers: set[int]) -> None:
+        self._tx = tx
+        self._current = run_limits.CurrentLimits(tx.db)
+        self._is_holding: dict[int, bool] = {}
+        self.renewals: dict[int, Renewal] = {}
+        self.limits: dict[int, RunLimit] = {}
+        self.jobs = {job.number: job for job in tx.load_many(sorted(numbers))}
+        if not numbers:
+            return
+        for number, node in graph_rows.definitions(tx.db, sorted(numbers)).items():
+            if limit := graph.step_of(node).concurrency:
+                self.limits[number] = limit
+        if self.limits:
+            rows = tx.db.run_each("slots_of_graphs", sorted(self.limits))
+            self._is_holding = {number: bool(held) for number, _, held in rows}
+
+    def renew(
+        self, reopened: Mapping[int, ReopenedRun], jobs: Mapping[int, Job], allowed: list[str] | None
+    ) -> Rejection | None:
+        """Give the runs that must take a slot again the current settings of their templates."""
+        db = self._tx.db
+        by_template = defaultdict[str, list[int]](list)
+        for number, run in reopened.items():
+            if number not in self._is_holding:
+                by_template[run.template].append(number)
+        for name, numbers in by_template.items():
+            current = template_rows.find(db, name)
+            # The name may now belong to another team's template, whose slots this caller must not take.
+            if current is None or definition_scopes.check_template(db, name, allowed) is not None:
+                continue
+            rendered = run_limits.render(db, current.spec, numbers) if current.spec.concurrency else {}
+            for number in numbers:
+                new = rendered.get(number)
+                if isinstance(new, Rejection):
+                    return rejections.limit_does_not_fit(name, new.message)
+                old = self.limits.pop(number, None)
+                if new is not None:
+                    self.limits[number] = new
+                if new != old:
+                    self.renewals[number] = Renewal(jobs[number].ref, old, new, reopened[number].members)
+        return None
+
+    def check_nesting(
+        self, reopened: Mapping[int, ReopenedRun], jobs: Mapping[int, Job], ancestry: Ancestry
+    ) -> Rejection | None:
+        """Reject a retry in which a run would wait for the slot of a run around it."""
+        for number in sorted(reopened.keys() & self.limits.keys()):
+            limit = self.limits[number]
+            outer_limits = [self.limits[outer] for outer in ancestry.above(number) if outer in self.limits]
+            if slot_rules.digest(limit) in map(slot_rules.digest, outer_limits):
+                problem = f"{jobs[number].name!r} would need the same slot as a run that contains or calls it"
+                return rejections.limit_does_not_fit(limit.template, problem)
+        return None
+
+    def missing_slot(self, number: int) -> RunLimit | None:
+        """Return the limit of a graph that needs a slot and does not hold one."""
+        limit = self.limits.get(number)
+        if limit is None or self._is_holding.get(number) or self._max_holders(limit) is None:
+            return None
+        job = self.jobs[number]
+        # A run that started while its template had no limit continues without a slot.
+        return limit if job.terminal or job.is_unopened else None
+
+    def check_room(self, needed: Mapping[int, Job], reopened: Mapping[int, ReopenedRun]) -> Rejection | None:
+        """Reject the retry unless each needed run can take its slot at once. `needed` has the job that cannot wait."""
+        takers = defaultdict[str, list[RunLimit]](list)
+        for number in {*needed, *reopened}:
+            if limit := self.missing_slot(number):
+                takers[slot_rules.digest(limit)].append(limit)
+        blocked_jobs = {slot_rules.digest(self.limits[number]): job for number, job in needed.items()}
+        for slot, job in blocked_jobs.items():
+            max_holders = min(self._max_holders(limit) or 0 for limit in takers[slot])
+            if not slots.has_room(self._tx, slot, len(takers[slot]), max_holders):
+                return rejections.slot_unavailable(job)
+        return None
+
+    def _max_holders(self, limit: RunLimit) -> int | None:
+        return self._current.max_holders(limit.template, limit.limit)
+
+
+def renew(tx: Transaction, renewals: Mapping[int, Renewal]) -> None:
+    """Store the new settings of runs, and name the new slots in the headers of their jobs."""
+    if not renewals:
+        return
+    header_changes = _header_changes(renewals)
+    for number, node in graph_rows.definitions(tx.db, sorted({*renewals, *header_changes})).items():
+        step = graph.step_of(node)
+        if number in renewals:
+            step = replace(step, concurrency=renewals[number].new)
+        # Items and nested steps get their headers from these definitions.
+        job = replace(node.job, headers=slot_rules.renew_headers(node.job.headers, header_changes.get(number, {})))
+        tx.db.run("set_graph_definition", number, *graph_rows.encode(replace(node, step=step, job=job)))
+    if not header_changes:
+        return
+    rows = []
+    for number, packed in tx.db.run_each("get_headers", sorted(header_changes)):
+        headers = slot_rules.renew_headers(job_rows.unpack_strings(packed), header_changes[number])
+        rows.append((number, job_rows.pack_strings(headers)))
+    if rows:
+        tx.db.run_rows("set_headers", rows)
+
+
+def _header_changes(renewals: Mapping[int, Renewal]) -> dict[int, dict[str, str | None]]:
+    changes = defaultdict[int, dict[str, str | None]](dict)
+    for run, old, new, members in renewals.values():
+        if old and new and slot_rules.digest(old) == slot_rules.digest(new):
+            continue
+        for number in members:
+            if old:
+                # Another run around this job may be moving to the slot that this one leaves.
+                changes[number].setdefault(slot_rules.header_name(old), None)
+            if new:
+                changes[number].update(slot_rules.header(new, run))
+    return dict(changes)
+
+
+def with_gate(job: Job, renewals: Mapping[int, Renewal]) -> Job:
+    """Make a run that is older than its limit hold its steps back until it has a slot."""
+    if job.number in renewals and renewals[job.number].new is not None:
+        return replace(job, graph_flags=job.graph_flags | OWNER)
+    return job

@@ -1,0 +1,73 @@
+"""Explains what a run has left undone when its wait for a slot times out (rule 9.14)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from anvilmq_broker.domain.flows import slots
+from anvilmq_broker.domain.jobs.job import CLEANUP, Job, truncate_message
+from anvilmq_broker.domain.messages.jobs import AttemptRecord
+from anvilmq_broker.domain.state import AttemptOutcome, State
+from anvilmq_broker.store.handlers.common.ancestry import Ancestry
+from anvilmq_broker.store.rows import job_rows
+from anvilmq_broker.store.transaction import Transaction
+
+_MAX_NAMES: Final = 5
+
+
+class Messages(NamedTuple):
+    """The finish messages of the run, of its steps that had failed by number, and of its other steps."""
+
+    run: str
+    failed_steps: dict[int, str]
+    other_steps: str
+
+
+def describe(tx: Transaction, nodes: Sequence[Job]) -> Messages:
+    """Describe a waiting run with these descendants. A retry has cleared their errors, but not their attempts."""
+    if not any(node.starts or node.state is State.COMPLETED for node in nodes):
+        return Messages(slots.TIMED_OUT, {}, slots.TIMED_OUT)
+    waiting = [node for node in nodes if node.is_held]
+    errors = _last_errors(tx, [node for node in waiting if node.starts])
+    owed = []
+    failed = []
+    for node in waiting:
+        has_completed = node.starts and node.number not in errors
+        if node.graph_flags & CLEANUP and not has_completed:
+            owed.append(node)
+        if node.number in errors:
+            failed.append(node)
+    ancestry = Ancestry(tx, [*owed[:_MAX_NAMES], *failed[:1]])
+    parts = [slots.RETRY_TIMED_OUT]
+    if owed:
+        names = ", ".join(repr(ancestry.path(node.number)) for node in owed[:_MAX_NAMES])
+        parts.append(f"clean-up is still owed: {names}{_and_more(owed, _MAX_NAMES)}")
+    if failed:
+        first = failed[0].number
+        parts.append(f"step {ancestry.path(first)!r} had failed{_and_more(failed, 1)}: {errors[first]}")
+    step_messages = {
+        number: truncate_message(f"{slots.RETRY_TIMED_OUT}; the step had failed: {error}")
+        for number, error in errors.items()
+    }
+    return Messages("; ".join(parts), step_messages, slots.RETRY_TIMED_OUT)
+
+
+def _and_more(jobs: Sequence[Job], shown: int) -> str:
+    return f" (and {len(jobs) - shown} more)" if len(jobs) > shown else ""
+
+
+def _last_errors(tx: Transaction, steps: Sequence[Job]) -> dict[int, str]:
+    """Describe the last attempt of each step, unless it completed. Such an attempt is not stored."""
+    if not steps:
+        return {}
+    errors = {}
+    for number, *columns in tx.db.run_rows("get_attempts_by_start", [(step.number, step.starts) for step in steps]):
+        errors[number] = _describe_attempt(job_rows.to_attempt(columns))
+    return errors
+
+
+def _describe_attempt(attempt: AttemptRecord) -> str:
+    if attempt.error is None:
+        return f"its last attempt ended as {AttemptOutcome(attempt.outcome).name.lower()}"
+    return ": ".join(part for part in (attempt.error.type, attempt.error.message) if part)

@@ -1,0 +1,124 @@
+"""Compares runs with the current concurrency settings of their templates (rule 9.14)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import graph, slots, substitution, template
+from anvilmq_broker.domain.messages.graphs import RunLimit
+from anvilmq_broker.domain.messages.templates import TemplateSpec
+from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.rows import graph_rows, scheduler_rows
+
+_MAX_RUNS: Final = 1_000
+_MAX_SEARCHED_JOBS: Final = 20_000
+_decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+
+
+class _SpecWithLimit(msgspec.Struct, array_like=True):
+    """A stored `TemplateSpec`, of which only the limit is decoded."""
+
+    nodes: msgspec.Raw
+    parameters: msgspec.Raw = msgspec.Raw()
+    description: msgspec.Raw = msgspec.Raw()
+    pins_runs: bool = False
+    version: str = ""
+    concurrency: RunLimit | None = None
+
+
+_decode_spec: Final = msgspec.msgpack.Decoder(_SpecWithLimit).decode
+
+
+class CurrentLimits:
+    """Looks up how many runs each template allows now, and reads each template only once."""
+
+    def __init__(self, db: Database) -> None:
+        self._db = db
+        self._specs: dict[str, _SpecWithLimit | None] = {}
+
+    def max_holders(self, name: str, own_limit: int) -> int | None:
+        """Return the template's limit, None if it no longer has one, or the run's own limit if it was deleted."""
+        if name not in self._specs:
+            stored = self._db.scalar("get_template_spec", name)
+            self._specs[name] = None if stored is None else _decode_spec(stored)
+        spec = self._specs[name]
+        if spec is None:
+            return own_limit
+        if spec.concurrency is None:
+            return None
+        return spec.concurrency.limit
+
+
+class RunCounts(NamedTuple):
+    """The runs of a template that its limit does not count, and those that are waiting for a slot."""
+
+    uncounted: int = 0
+    waiting: int = 0
+    oldest_waiting_job_id: str = ""
+
+
+def render(db: Database, spec: TemplateSpec, runs: Sequence[int]) -> dict[int, RunLimit | Rejection]:
+    """Return the limit that each run would get if it started from this spec, which must have one."""
+    limit = spec.concurrency
+    assert limit is not None
+    if not runs or not list(substitution.names(limit.key)):
+        return dict.fromkeys(runs, template.limit_for_run(spec, {}, template.Run("", 0)))
+    definitions = graph_rows.definitions(db, runs)
+    scheduler_zones: dict[str, str] = {}
+    limits = {}
+    for number, created_ms, at_ms, scheduler, parameters, defaults, payload in db.run_each("run_inputs", runs):
+        call = graph.step_of(definitions[number]).template
+        if call is not None:
+            given = _decode_object(payload or b"{}")
+            zone = call.zone
+        else:
+            given = _decode_object(defaults or "{}") | _decode_object(parameters or "{}")
+            if scheduler and scheduler not in scheduler_zones:
+                scheduler_zones[scheduler] = _zone_of(db, scheduler)
+            zone = scheduler_zones.get(scheduler, "")
+        run = template.Run(ids.encode(created_ms, number), at_ms, zone)
+        limits[number] = template.limit_for_run(spec, given, run)
+    return limits
+
+
+def _zone_of(db: Database, scheduler: str) -> str:
+    stored = scheduler_rows.find(db, scheduler)
+    return stored.definition.spec.time_zone if stored else ""
+
+
+def count_runs(db: Database, stored: template.Template) -> RunCounts:
+    """Examine up to 1,000 unfinished runs of a template that has a limit."""
+    runs = _unfinished_runs(db, stored.name)
+    if not runs:
+        return RunCounts()
+    rows = db.run_each("slots_of_graphs", runs)
+    actual_slots = {number: slot for number, slot, _ in rows}
+    counted = 0
+    for number, limit in render(db, stored.spec, list(actual_slots)).items():
+        if isinstance(limit, RunLimit) and slots.digest(limit) == actual_slots[number]:
+            counted += 1
+    waiting = [number for number, _, held in rows if not held]
+    oldest_id = ""
+    if waiting:
+        oldest = min(waiting)
+        oldest_id = ids.encode(db.scalar("job_created_ms", oldest), oldest)
+    return RunCounts(len(runs) - counted, len(waiting), oldest_id)
+
+
+def _unfinished_runs(db: Database, name: str) -> list[int]:
+    runs = []
+    outer_flows = set()
+    for number, flow, root_template in db.run("template_users", name, _MAX_RUNS):
+        if root_template == name:
+            runs.append(number)
+        else:
+            outer_flows.add(flow)
+    if outer_flows:
+        nested = db.run_each("nested_template_runs", sorted(outer_flows), name, _MAX_SEARCHED_JOBS)
+        runs += [number for (number,) in nested]
+    return sorted(runs)[:_MAX_RUNS]
