@@ -52,4 +52,6 @@ def _parse_text(text: str) -> int:
     # Without its space, "1 30m" would read as 130 minutes.
     if not re.fullmatch(f"(?:{_PART})+", compact, re.ASCII) or re.search(r"[\d.] +[\d.]", text):
         raise ValueError(f'a duration must have a unit (ms, s, m, h, d, w), such as "1h30m", got {text!r}')
-    return sign * round(sum(float(number) * _UNITS_MS[unit] for number, unit in re.findall(_PART, compact)))
+    total_ms = sum(float(number) * _UNITS_MS[unit] for number, unit in re.findall(_PART, compact))
+    # A number with hundreds of digits is infinite as a float, which cannot be rounded.
+    return sign * round(min(total_ms, _LONGEST_MS + 1))

@@ -27,6 +27,7 @@ SAFE_TO_IGNORE = {
     "RunHealth.backfill_failures": "only the broker sets it",
     "RunHealth.blocked": "only the broker sets it",
     "RunHealth.failures": "only the broker sets it",
+    **{f"TemplateRuns.{name}": "only the broker sets it" for name in ("uncounted", "waiting", "oldest_waiting_job_id")},
     "RunHealth.overdue": "only the broker sets it",
     "RunHealth.overdue_at_ms": "only the broker sets it",
     "RunFlowTemplateRequest.reported_by_caller": "an older broker counts no failures",

@@ -122,6 +122,8 @@ class Session:
         self._urgent = False
         self.features = frozenset[str]()
         self._to_renew: list[Lease[Attempt]] = []
+        self._stopping: dict[str, Lease[Attempt]] = {}
+        """The leases of steps that have timed out, until the broker knows that their handlers have stopped."""
         self._postponed: set[Timer] = set()
         self._timer: Timer | None = None
         self._timer_at = 0.0
@@ -297,7 +299,7 @@ class Session:
                 handlers=self._handler_limits.get(slots.pool_id),
                 max_stalled=slots.max_stalled,
             )
-        for lease in self.leases.held():
+        for lease in (*self.leases.held(), *self._stopping.values()):
             frame.open.resume.add(job_id=lease.job_id, lease_token=lease.token)
         return frame
 
@@ -398,7 +400,10 @@ class Session:
         if error.retry_after_ms:
             self._settle_later(pending, error.retry_after_ms / 1000)
             return
-        if error.reason == errors.LeaseLost.reason:
+        if pending.settlement.timed_out:
+            # The broker rejects the report of a stopped handler, because the attempt ends as a timeout.
+            self._stopping.pop(pending.lease.token, None)
+        elif error.reason == errors.LeaseLost.reason:
             self._record_lost(pending.lease)
             _log.warning(
                 "settlement_came_too_late: the lease on job %s was already lost",
@@ -438,6 +443,8 @@ class Session:
             self._buffer.steps.fail(errors.LeaseLost(), lease.token)
             if cause is Cause.LEASE_LOST:
                 self._record_lost(lease)
+        if cause is Cause.ATTEMPT_TIMEOUT and lease.owner.delivery.flow_id and "stopped_handlers" in self.features:
+            self._stopping[lease.token] = lease
         self._listener.on_interrupt(lease.owner, cause, text)
 
     def _record_lost(self, lease: Lease[Attempt]) -> None:
@@ -470,6 +477,19 @@ class Session:
             settlement = ending.settlement
             if settlement is not None and (lease := begin(attempt.token)) is not None:
                 settle(PendingSettlement(lease, settlement, ending.size))
+            elif self._stopping and attempt.finished:
+                self._report_stopped(attempt)
+
+    def _report_stopped(self, attempt: Attempt) -> None:
+        """Tell the broker that a handler has ended after its timeout, so that its run can free its slot (rule 9.14)."""
+        lease = self._stopping.get(attempt.token)
+        if lease is None or lease.settling:
+            return
+        lease.settling = True
+        report = wire.Settlement(
+            job_id=lease.job_id, lease_token=lease.token, outcome=wire.SETTLE_OUTCOME_RELEASE, timed_out=True
+        )
+        self._buffer.settle(PendingSettlement(lease, report, 0))
 
     def _put_progress(self, attempt: Attempt, progress_json: str) -> None:
         if self._is_running(attempt):

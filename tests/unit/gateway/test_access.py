@@ -79,6 +79,7 @@ IN_QUEUE_Q: dict[str, Message] = {
     "FlowService/ListApprovals": flow_service_pb2.ListApprovalsRequest(queue="q"),
     "FlowService/DecideApproval": flow_service_pb2.DecideApprovalRequest(job_id=JOB_ID, step="go", approve_json=""),
     "FlowService/RetryFlow": flow_service_pb2.RetryFlowRequest(flow_id=JOB_ID),
+    "FlowService/PlanRetry": flow_service_pb2.PlanRetryRequest(flow={"flow_id": JOB_ID}),
     "FlowService/CancelFlow": flow_service_pb2.CancelFlowRequest(flow_id=JOB_ID),
     "FlowTemplateService/UpsertFlowTemplate": flow_template_service_pb2.UpsertFlowTemplateRequest(
         template=flow_template_service_pb2.FlowTemplate(name="report", root=TREE)

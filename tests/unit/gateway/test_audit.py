@@ -16,6 +16,7 @@ from tests.unit.gateway.samples import spec
 
 READS = ("Get", "List", "BatchGet", "WaitJob", "WatchEvents", "PreviewSchedule", "ReadBroadcasts")
 ADDS = {"AddJob", "AddJobBulk", "AddJobStream", "AddFlow", "AddFlowBulk", "AddFlowMerge"}
+DRY_RUNS = {"PlanRetry"}
 OF_WORKERS = {
     "Work",
     "ClaimJobs",
@@ -51,7 +52,7 @@ def summary(lines):
 
 def test_every_rpc_is_audited_or_has_a_reason_not_to_be():
     others = {path.rpartition("/")[2] for path in METHODS.keys() - audit.PATHS}
-    assert {name for name in others if not name.startswith(READS)} == ADDS | OF_WORKERS
+    assert {name for name in others if not name.startswith(READS)} == ADDS | DRY_RUNS | OF_WORKERS
 
 
 async def test_line_has_the_token_user_target_outcome_and_count(harness, lines):

@@ -41,7 +41,7 @@ IMPLEMENTED = {
     ),
     flow_service_pb2: (
         "AddFlow AddFlowBulk AddFlowMerge GetFlow BatchGetFlows GetChildrenValues ListFlows RetryFlow CancelFlow "
-        "ListApprovals DecideApproval"
+        "ListApprovals DecideApproval PlanRetry"
     ),
     system_service_pb2: (
         "GetServerInfo ListDefinitions ReleaseDefinition GetStorageInfo CreateBackup CompactStorage SetMaintenance"
@@ -52,7 +52,7 @@ RPCS = [(module, name) for module, names in IMPLEMENTED.items() for name in name
 LONG_TIMEOUTS = dict.fromkeys(
     """AddJobBulk ListJobs SettleJobs SaveSteps UpsertFlowTemplate RunFlowTemplate AddFlow AddFlowBulk AddFlowMerge GetFlow
     ListApprovals BatchGetFlows ListFlows RetryFlow CancelFlow RedriveJobs RetryJobs PromoteJobs CancelJobs DeleteJobs DrainQueue CleanQueue
-    ObliterateQueue""".split(),
+    ObliterateQueue PlanRetry""".split(),
     30,
 ) | dict.fromkeys(["CreateBackup", "CompactStorage"], STORAGE_S)
 

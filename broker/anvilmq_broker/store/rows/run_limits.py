@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache, partial
 from typing import Final, NamedTuple
 
 import msgspec
@@ -69,18 +70,19 @@ def render(db: Database, spec: TemplateSpec, runs: Sequence[int]) -> dict[int, R
     if not runs or not list(substitution.names(limit.key)):
         return dict.fromkeys(runs, template.limit_for_run(spec, {}, template.Run("", 0)))
     definitions = graph_rows.definitions(db, runs)
-    scheduler_zones: dict[str, str] = {}
+    zone_of_scheduler = cache(partial(_zone_of, db))
     limits = {}
-    for number, created_ms, at_ms, scheduler, parameters, defaults, payload in db.run_each("run_inputs", runs):
+    for row in db.run_each("run_inputs", runs):
+        number, created_ms, at_ms, zone, scheduler, parameters, defaults, payload = row
         call = graph.step_of(definitions[number]).template
         if call is not None:
             given = _decode_object(payload or b"{}")
             zone = call.zone
         else:
             given = _decode_object(defaults or "{}") | _decode_object(parameters or "{}")
-            if scheduler and scheduler not in scheduler_zones:
-                scheduler_zones[scheduler] = _zone_of(db, scheduler)
-            zone = scheduler_zones.get(scheduler, "")
+        if zone is None:
+            # Earlier releases did not record the time zone of a run.
+            zone = zone_of_scheduler(scheduler) if scheduler else ""
         run = template.Run(ids.encode(created_ms, number), at_ms, zone)
         limits[number] = template.limit_for_run(spec, given, run)
     return limits

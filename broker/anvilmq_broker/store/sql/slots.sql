@@ -122,9 +122,10 @@ AND (traits & FLAGS_UNOPENED_OWNER <> FLAGS_UNOPENED_OWNER OR expires_at IS NOT 
 -- name: run_inputs
 -- Get the values that the placeholders of these runs stand for. The parameters of a nested run are its payload.
 -- each: id int
-SELECT j.id, j.created_ms, coalesce(j.tick_ms, j.flow_created_ms), j.scheduler, f.parameters, f.defaults, b.data
+SELECT j.id, j.created_ms, coalesce(f.run_time_ms, j.tick_ms, j.flow_created_ms), f.time_zone, j.scheduler,
+    f.parameters, f.defaults, b.data
 FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id
-LEFT JOIN flows AS f ON f.root_id = j.id;
+LEFT JOIN flows AS f ON f.root_id = j.flow_id;
 
 -- name: unfinished_nodes_of_flow
 -- List the unfinished jobs of a flow, with their parents.
