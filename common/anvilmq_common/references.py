@@ -122,9 +122,19 @@ def is_mentioned(text: str) -> bool:
     return any(map(_REFERENCE.fullmatch, _PLACEHOLDER.findall(text)))
 
 
+def names_in(text: str) -> list[str]:
+    """Return the name of each placeholder in a text, such as `params.day`."""
+    return _PLACEHOLDER.findall(text)
+
+
+def found_in(text: str) -> list[Reference]:
+    """Return the valid references in a text."""
+    return [reference for reference in map(parse_if_valid, names_in(text)) if reference]
+
+
 def steps_in(text: str) -> list[str]:
     """Return the names of the steps that the references in a text depend on."""
-    return [one.step for one in map(parse_if_valid, _PLACEHOLDER.findall(text)) if one and one.step]
+    return [reference.step for reference in found_in(text) if reference.step]
 
 
 def quote(name: str) -> str:

@@ -4,8 +4,8 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.manifests import convert, inline, pod_references, workspaces
-from anvilmq.manifests.specs import SIZE_PARAMETER, ManifestError, TemplateSpec
+from anvilmq.manifests import convert, foreign_references, inline, pitfalls, workspaces
+from anvilmq.manifests.specs import PARAMETER, ManifestError, TemplateSpec
 from anvilmq_cli.input import validation
 from anvilmq_proto.v1.flow_template_service_pb2 import UPDATE_POLICY_NEW_RUNS, FlowTemplate
 from anvilmq_proto.v1.types_pb2 import FlowNode
@@ -42,10 +42,13 @@ def to_tree(document: Any) -> FlowNode:
     return template.root
 
 
-def pod_warnings(document: Any) -> list[str]:
-    """List the references that stay as text in the pods of a valid document."""
-    warnings = pod_references.plan(_spec(document)).warnings
-    return [f"spec.{warning}" if "spec" in document else warning for warning in warnings]
+def warnings(document: Any) -> list[str]:
+    """List the likely mistakes in a valid document."""
+    if "root" in document:
+        return list(foreign_references.warnings(document))
+    spec = validation.without_empty_fields(document.get("spec", document), _BareSpec)
+    prefix = "spec." if "spec" in document else ""
+    return [prefix + warning for warning in pitfalls.of_template(spec)]
 
 
 def outline(document: Any) -> workspaces.Outline:
@@ -56,7 +59,7 @@ def outline(document: Any) -> workspaces.Outline:
 def workspace_parameters(document: Any) -> list[str]:
     """List the parameters that the workspace of a valid document uses."""
     workspace = _spec(document).workspace
-    return SIZE_PARAMETER.findall(workspace.size) if workspace else []
+    return PARAMETER.findall(workspace.size) if workspace else []
 
 
 def _spec(document: Any) -> TemplateSpec:

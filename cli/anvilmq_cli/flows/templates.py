@@ -119,6 +119,7 @@ def lint(cli: Cli, files: Files) -> int:
     first error in each template, as a broker with the default size limits would.
     """
     from anvilmq.manifests import workspaces
+    from anvilmq.manifests.pitfalls import shared_slots
     from anvilmq.manifests.specs import ManifestError
     from anvilmq_cli.flows import flow_files
     from anvilmq_cli.input import documents, template_rules
@@ -135,8 +136,14 @@ def lint(cli: Cli, files: Files) -> int:
             continue
         try:
             unused = template_rules.lint(entry.value, flow_files.workspace_parameters(entry.document))
-            problems[entry.where], warnings[entry.where] = [], unused + flow_files.pod_warnings(entry.document)
-            warnings[entry.where] += workspaces.sharing_warnings(flow_files.outline(entry.document), outlines)
+            outline = flow_files.outline(entry.document)
+            problems[entry.where] = []
+            warnings[entry.where] = [
+                *unused,
+                *flow_files.warnings(entry.document),
+                *workspaces.sharing_warnings(outline, outlines),
+                *shared_slots.warnings(outline, outlines),
+            ]
         except ManifestError as error:
             problems[entry.where] = [entry.explain(str(error))]
     _print_report(cli, problems, warnings)

@@ -92,6 +92,11 @@ def decode(value: Any, spec_type: type[T], path: str = "") -> T:
         raise _error_at(path + subpath.rstrip("`"), message) from error
 
 
+def without_empty_fields(value: Any, spec_type: type[Any]) -> Any:
+    """Return a valid spec as the API server would store it, which drops the fields that are null."""
+    return _normalize(value, _type_info(spec_type), "")
+
+
 def check_name(name: str, path: str = "name") -> None:
     """Check the name of a queue, schedule or template."""
     if not option_values.is_queue_name(name):

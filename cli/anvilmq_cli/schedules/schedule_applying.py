@@ -51,6 +51,9 @@ async def lint(cli: Cli, files: list[str], *, server: bool) -> int:
                     await _check_on_server(admin, entry, entry.value, problems, warnings)
     else:
         _check_offline(cli, entries, problems, warnings)
+    for entry in entries:
+        if entry.where not in problems:
+            warnings.setdefault(entry.where, []).extend(schedule_files.warnings(entry.document))
     _print_report(cli, entries, problems, warnings)
     return exits.FAILED if problems else exits.SUCCESS
 

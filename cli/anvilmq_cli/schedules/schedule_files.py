@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from anvilmq.manifests import convert
+from anvilmq.manifests import convert, pitfalls
 from anvilmq.manifests.specs import ManifestError, SchedulerSpec
 from anvilmq_cli.input import validation
 from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
@@ -29,6 +29,16 @@ def to_scheduler(document: Any) -> Scheduler:
         scheduler.spec.description = spec.description
     validation.check_name(scheduler.name, "metadata.name" if "metadata" in document else "name")
     return scheduler
+
+
+def warnings(document: Any) -> list[str]:
+    """List the likely mistakes in a valid document."""
+    if validation.is_manifest(document):
+        spec = validation.without_empty_fields(document["spec"], SchedulerSpec)
+        return [f"spec.{warning}" for warning in pitfalls.of_scheduler(spec)]
+    if "spec" in document:
+        return []
+    return pitfalls.of_scheduler(validation.without_empty_fields(document, _BareSpec))
 
 
 def _build(name: str, spec: SchedulerSpec) -> Scheduler:

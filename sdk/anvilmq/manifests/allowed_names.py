@@ -45,10 +45,15 @@ def problem(name: str, list_name: str, allowed: AllowedNames) -> str:
         return f"is not a valid value for {field}; correct the value that it refers to"
     if pattern is _OBJECT and name.startswith(_RESERVED):
         return f"is reserved for AnvilMQ, so {field} cannot allow it; use another name"
-    patterns = (glob.escape(entry).replace("[*]", "*") for entry in allowed[list_name])
-    if not any(fnmatch.fnmatchcase(name, entry) for entry in patterns):
+    if not is_listed(name, allowed[list_name]):
         return f"is not in {field}; use a name from that list, or add it there"
     return ""
+
+
+def is_listed(name: str, entries: Sequence[str]) -> bool:
+    """Return whether a name matches one of a list's entries."""
+    patterns = (glob.escape(entry).replace("[*]", "*") for entry in entries)
+    return any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns)
 
 
 def sample(list_name: str, allowed: AllowedNames) -> str:

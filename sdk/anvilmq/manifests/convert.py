@@ -81,7 +81,7 @@ def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_t
         raise ManifestError("steps: cannot be combined with nodes; remove one of them")
     if not spec.nodes and not spec.steps:
         raise ManifestError("nodes: must contain at least the root node, unless the flow has steps")
-    for used in specs.SIZE_PARAMETER.findall(spec.workspace.size if spec.workspace else ""):
+    for used in specs.PARAMETER.findall(spec.workspace.size if spec.workspace else ""):
         if all(param.name != used for param in spec.params):
             raise ManifestError(f"workspace.size: parameter {used!r} is not declared; add it to params")
     message = flow_template_service_pb2.FlowTemplate(

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from anvilmq.manifests import allowed_names, pod_defaults, specs
+from anvilmq.manifests import allowed_names, foreign_references, pod_defaults, specs
 from anvilmq_common import references as grammar
 from anvilmq_common.references import Obstacle, Outline
 
@@ -39,13 +39,6 @@ _PROBLEMS: Final = {
     Obstacle.RUNS_LAST: "step {!r} cannot finish before this one starts; refer to an earlier step",
     Obstacle.NOT_A_LOOP: "step {!r} is not a loop; use its result",
 }
-_FOREIGN: Final = {
-    "Argo Workflows": re.compile(
-        r"\{\{(item(\.[\w.-]+)?|[= ]*(workflow|inputs|outputs|tasks|steps)\.[^{}]{1,200})\}\}"
-    ),
-    "Tekton": re.compile(r"(?<!\$)\$\((results|workspaces|tasks|context)(\.[\w-]+){2,4}(\[\*\])?\)"),
-}
-"""The references of other tools, which are easy to overlook when porting a pipeline."""
 _VARIABLE_REMEDY: Final = "put it in the value of a variable, and write $(VARIABLE)"
 _GENERAL_REMEDY: Final = (
     "references work only in a pod's variables, image tags and resource quantities, and in the key of a secretKeyRef or "
@@ -153,14 +146,11 @@ def plan(spec: specs.TemplateSpec) -> Plan:
     outline = Outline(steps, loops, {step.name for step in spec.finally_steps})
     result = Plan({}, [], {})
     for field, step in spec.steps_by_field.items():
-        if step.template:
-            result.warnings.extend(_unported(step.template.params, f"{field}.template.params"))
         if step.job is None or not step.job.has_handler:
             continue
         form = "pod" if step.job.http is None else "http"
         values: dict[str, str] = {}
         handler = step.job.http or pod_defaults.merge(step.job.pod, spec.pod_defaults)
-        result.warnings.extend(_unported(handler, f"{field}.job.{form}"))
         for slot in slots(handler, spec.allowed_names):
             where = f"{field}.job.{form}{slot.field}"
             result.warnings.extend(_misplaced(slot, where))
@@ -168,11 +158,11 @@ def plan(spec: specs.TemplateSpec) -> Plan:
                 problem = _obstacle(reference, step, spec, outline, dependencies)
                 if problem and slot.kind != "variable":
                     raise specs.ManifestError(f"{where}: {reference} cannot be replaced, because {problem}")
-                if problem:
-                    result.warnings.append(f"{where}: {reference} stays as text, because {problem}")
-                else:
+                if not problem:
                     dependencies[step.name].update(grammar.steps_in(reference))
                     result.warnings.extend(_inherited_skip(reference, step, spec, where))
+                elif not foreign_references.found_in(reference):
+                    result.warnings.append(f"{where}: {reference} stays as text, because {problem}")
                 values[reference] = f"${reference}" if problem else reference
         if any(reference == value for reference, value in values.items()):
             result.reserved[step.name] = values
@@ -240,6 +230,8 @@ def _check_allowed_names(spec: specs.TemplateSpec) -> None:
 def _misplaced(slot: Slot, where: str) -> Iterator[str]:
     if slot.kind == "image" and slot.references and not TAGGED_IMAGE.fullmatch(slot.text):
         yield f"{where}: only the tag or digest can be a reference, unless a FlowTemplate has allowedNames.images"
+    if slot.kind == "variable" and re.search(r"(?<!\$)\$\(params\)", slot.text):
+        yield f"{where}: $(params) stays as text; name one parameter, as in $(params.NAME)"
     if slot.kind:
         return
     remedy = _GENERAL_REMEDY
@@ -250,23 +242,15 @@ def _misplaced(slot: Slot, where: str) -> Iterator[str]:
     elif name := allowed_names.list_for(slot.path):
         remedy = f"it works here only in a FlowTemplate that lists the possible values in allowedNames.{name}"
     for reference in slot.references:
+        if foreign_references.found_in(reference):
+            continue  # It has a warning of its own.
         # In a script, something like $(run.sh) is a command.
-        if is_data(reference) or reference.startswith("$(steps.") or _is_valid(reference[2:-1]):
+        if is_data(reference) or reference.startswith("$(steps.") or is_valid(reference[2:-1]):
             yield f"{where}: {reference} stays as text; {remedy}"
 
 
-def _unported(handler: Any, where: str) -> Iterator[str]:
-    """Warn of the references that only Argo Workflows or Tekton would replace."""
-    for slot in slots(handler, containing=""):
-        for tool, pattern in _FOREIGN.items():
-            for match in pattern.finditer(slot.text):
-                remedy = "replace it as the guide to migrating from Argo Workflows describes"
-                yield f"{where}{slot.field}: {match[0]} stays as text, because it is the syntax of {tool}; {remedy}"
-        if slot.kind == "variable" and re.search(r"(?<!\$)\$\(params\)", slot.text):
-            yield f"{where}{slot.field}: $(params) stays as text; name one parameter, as in $(params.NAME)"
-
-
-def _is_valid(name: str) -> bool:
+def is_valid(name: str) -> bool:
+    """Return whether the name of a placeholder has the form of one of ours."""
     return name.startswith("params.") or name in grammar.RUN_NAMES or grammar.parse_if_valid(name) is not None
 
 
@@ -285,7 +269,8 @@ def _inherited_skip(reference: str, step: specs.Step, spec: specs.TemplateSpec, 
         )
 
 
-def _data(job: specs.JobTemplate) -> Any:
+def data_of(job: specs.JobTemplate) -> Any:
+    """Return a job's data, or None if `dataJSON` is invalid."""
     try:
         return msgspec.json.decode(job.data_json or "{}") if job.data is msgspec.UNSET else job.data
     except (msgspec.DecodeError, ValueError, RecursionError):
@@ -293,7 +278,7 @@ def _data(job: specs.JobTemplate) -> Any:
 
 
 def _dependencies(step: specs.Step) -> set[str]:
-    fields = [step.job and _data(step.job), step.when, step.template, step.for_each or None]
+    fields = [step.job and data_of(step.job), step.when, step.template, step.for_each or None]
     return {*step.depends_on, *grammar.steps_in(msgspec.json.encode(fields).decode())}
 
 
@@ -306,7 +291,7 @@ def _obstacle(
 ) -> str:
     """Return why the broker cannot resolve a reference for a step, with a remedy, or "" if it can."""
     assert step.job is not None
-    if not _is_valid(name := reference[2:-1]):
+    if not is_valid(name := reference[2:-1]):
         return f"it is not a valid reference; correct it, or write ${reference} for the text"
     whole, fields = grammar.split_parameter(name)
     root, _, parameter = whole.partition(".")
@@ -323,7 +308,7 @@ def _obstacle(
             return _PROBLEMS[obstacle].format(parsed.step)
         if parsed.step and step.name in _with_dependencies(parsed.step, dependencies):
             return _PROBLEMS[Obstacle.RUNS_LAST].format(parsed.step)
-    if not isinstance(data := _data(step.job), dict) or RESERVED in data:
+    if not isinstance(data := data_of(step.job), dict) or RESERVED in data:
         return f"the step's data is not an object, or has the key {RESERVED}; move the data into a field of an object"
     return ""
 

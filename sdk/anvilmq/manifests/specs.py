@@ -12,7 +12,7 @@ import msgspec
 from msgspec import UNSET, Meta
 
 _MAX_SECONDS: Final = 100 * 365 * 86_400
-SIZE_PARAMETER: Final = re.compile(r"\$\(params\.(\w+)\)")
+PARAMETER: Final = re.compile(r"\$\(params\.(\w+)\)")
 
 Seconds = Annotated[int, Meta(ge=0, le=_MAX_SECONDS)]
 PositiveSeconds = Annotated[int, Meta(ge=1, le=_MAX_SECONDS)]

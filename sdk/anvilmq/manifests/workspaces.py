@@ -9,22 +9,35 @@ WARNING_PREFIX: Final = "spec.workspace: "
 
 
 class Outline(NamedTuple):
-    """The parts of a FlowTemplate that decide which volumes its runs have.
+    """The parts of a FlowTemplate that decide which volumes and concurrency slots its runs have.
 
     Attributes:
         workspace: The field as it was written.
         nested: The name of the template that each template step runs, and whether the step is a loop.
+        calls: The name of the template that each template step runs, and the parameters that it passes.
+        slot_name: The value of `concurrency.name`, if it is set.
+        slot_key: The value of `concurrency.key`, if it is set.
     """
 
     workspace: Mapping[str, Any] | None
     nested: tuple[tuple[str, bool], ...]
+    calls: tuple[tuple[str, Mapping[str, Any]], ...] = ()
+    slot_name: str = ""
+    slot_key: str = ""
 
 
 def outline(spec: Mapping[str, Any]) -> Outline:
     """Summarize a valid spec."""
     steps = [*(spec.get("steps") or ()), *(spec.get("finally") or ())]
-    nested = tuple((step["template"]["name"], "forEach" in step) for step in steps if step.get("template"))
-    return Outline(spec.get("workspace"), nested)
+    callers = [step for step in steps if step.get("template")]
+    concurrency = spec.get("concurrency") or {}
+    return Outline(
+        workspace=spec.get("workspace"),
+        nested=tuple((step["template"]["name"], "forEach" in step) for step in callers),
+        calls=tuple((step["template"]["name"], step["template"].get("params") or {}) for step in callers),
+        slot_name=concurrency.get("name") or "",
+        slot_key=concurrency.get("key") or "",
+    )
 
 
 def sharing_warnings(outer: Outline, templates: Mapping[str, Outline]) -> list[str]:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from anvilmq import Anvil
 from anvilmq.manifests import resources
-from anvilmq.manifests.specs import SIZE_PARAMETER, TemplateSpec, Workspace
+from anvilmq.manifests.specs import PARAMETER, TemplateSpec, Workspace
 from anvilmq.outcomes import HandlerFailed
 from anvilmq.pods.handlers import Handler
 from anvilmq.pods.lineage import Lineage
@@ -80,5 +80,5 @@ def _declaration(handler: Handler, node_id: str, live: Live, given: bytes) -> De
     if workspace is None:
         return None
     values = {param.name: param.default for param in spec.params} | msgspec.json.decode(given or b"{}")
-    size = SIZE_PARAMETER.sub(lambda match: str(values.get(match[1], match[0])), workspace.size)
+    size = PARAMETER.sub(lambda match: str(values.get(match[1], match[0])), workspace.size)
     return Declaration(node_id, replace(workspace, size=size), live)

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from anvilmq.admin import Admin
-from anvilmq.manifests import pod_defaults, pod_references, specs
+from anvilmq.manifests import pod_defaults, pod_references
 from anvilmq.pods import attempt
 from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq_broker.domain.flows import conditions as broker_conditions
@@ -120,7 +120,7 @@ def test_the_reserved_object_is_removed_from_an_edited_payload():
         ("$(steps.load.result)", {}, "step 'load' cannot finish before this one starts"),
         ("$(steps.report.state)", {}, "step 'report' cannot finish before this one starts"),
         ("$(steps.later.items)", {}, "step 'later' is not a loop"),
-        ("$(steps.later.outputs.x)", {}, "it is not a valid reference"),
+        ("$(steps.later.output.x)", {}, "it is not a valid reference"),
         ("$(steps.later.result" + ".a" * 11 + ")", {}, "it is not a valid reference"),
         ("$(run.name)", {}, "it is not a valid reference"),
         ("$(item)", {}, "the step does not loop over items"),
@@ -444,10 +444,27 @@ async def test_reference_that_was_left_from_argo_or_tekton_gives_a_warning(harne
     assert ("Argo Workflows" if text.startswith("{") else "Tekton") in warning
 
 
-def test_argo_reference_in_the_parameters_of_a_nested_template_gives_a_warning():
-    nested = {"name": "a", "forEach": [1], "template": {"name": "inner", "params": {"file": "{{item.path}}"}}}
-    (warning,) = pod_references.plan(model.parse({"steps": [nested]}, specs.TemplateSpec)).warnings
-    assert warning.startswith("steps[0].template.params.file: {{item.path}} stays as text")
+async def test_template_that_an_earlier_release_applied_gets_the_newer_warnings(harness):
+    await store(harness, step("a", "$(params.day) $(tasks.status)"))
+    del harness.status(*TEMPLATE)["warnings"]
+    await harness.converge(*TEMPLATE)
+    (warning,) = harness.status(*TEMPLATE)["warnings"]
+    assert "$(tasks.status) stays as text" in warning
+
+
+async def test_status_warns_of_a_tag_that_escapes_the_allowed_images(harness):
+    tagged = step("a", container={"image": "example.com/app:$(params.day)"})
+    await store(harness, tagged, allowedNames={"images": ["example.com/app:release-*"]})
+    (warning,) = harness.status(*TEMPLATE)["warnings"]
+    assert "allowedNames.images does not apply" in warning
+
+
+async def test_status_warns_of_a_nested_template_with_the_same_slot(harness):
+    inner = {"concurrency": {"name": "database"}, "steps": [step("a")]}
+    await apply(harness, TEMPLATE[0], {"metadata": {"name": "inner"}, "spec": inner})
+    await store(harness, {"name": "a", "template": {"name": "inner"}}, concurrency={"name": "database"})
+    (warning,) = harness.status(*TEMPLATE)["warnings"]
+    assert warning.startswith("spec.concurrency.name: the nested template inner needs the slot")
 
 
 async def test_reference_to_all_parameters_gives_a_warning(harness):
@@ -457,7 +474,7 @@ async def test_reference_to_all_parameters_gives_a_warning(harness):
 
 
 async def test_text_that_resembles_a_reference_of_another_tool_gives_no_warning(harness):
-    script = "$(results.sh) $(tasks.py list) $$(workspaces.a.path) {{ item }} {{.Name}} {{steps}} $(params)"
+    script = "$(results.sh) $(tasks.py list) $$(workspaces.a.path) {{ items }} {{.Name}} {{steps}} $(params)"
     await store(harness, step("a", "$(params.day)", container={"args": [script]}))
     assert not harness.status(*TEMPLATE).get("warnings")
 

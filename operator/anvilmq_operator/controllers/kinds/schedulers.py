@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from anvilmq import errors
-from anvilmq.manifests import pod_references, specs, workspaces
+from anvilmq.manifests import pitfalls, workspaces
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.controllers import triggers
 from anvilmq_operator.controllers.context import Context
@@ -80,7 +80,7 @@ async def _describe(ctx: Context, resource: model.Resource, status: dict[str, An
         ctx.log.info("broker_silent", namespace=resource.key.namespace, error=str(error))
         return status if plan.is_applied(resource) else cleared
     status = cleared | {"description": preview.description[: conditions.MAX_MESSAGE]}
-    as_text = pod_references.scheduler_warnings(model.parse(resource.spec.get("jobTemplate", {}), specs.JobTemplate))
+    as_text = pitfalls.of_scheduler(resource.spec)
     if warnings := [*preview.warnings, *kept, *(f"spec.{warning}" for warning in as_text)]:
         status["warnings"] = [warning[: conditions.MAX_MESSAGE] for warning in warnings[:MAX_WARNINGS]]
     return status

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from anvilmq import errors
-from anvilmq.manifests import pod_references, workspaces
+from anvilmq.manifests import pitfalls, workspaces
+from anvilmq.manifests.pitfalls import shared_slots
 from anvilmq.manifests.specs import TemplateSpec
 from anvilmq.tooling import job_reasons
 from anvilmq_operator import conditions, definitions, model
@@ -13,6 +14,7 @@ from anvilmq_operator.controllers import revisions
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.kinds.base import Kind
 from anvilmq_operator.errors import KubeError
+from anvilmq_operator.plan import definition
 from anvilmq_operator.plan.definition import Stored
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerView
@@ -47,8 +49,7 @@ class TemplateKind(Kind):
         except KubeError as error:
             if runs.outdated_spec_hashes or not error.is_denied:
                 raise
-        as_text = pod_references.plan(model.parse(resource.spec, TemplateSpec)).warnings
-        warnings = [*map(self.with_manifest_fields, response.template.warnings), *(f"spec.{one}" for one in as_text)]
+        warnings = [*map(self.with_manifest_fields, response.template.warnings), *self._pitfalls()]
         is_edit = resource.status.get("appliedHash", owner.spec_hash) != owner.spec_hash
         warnings[:0] = await self._check_version(owner.spec_hash, is_edit=is_edit)
         _, denial = ctx.registry.dry_runs.get(resource.key, (0, ""))
@@ -109,10 +110,19 @@ class TemplateKind(Kind):
         """Refresh the warnings that an edit of another template, or an upgrade of the broker, can change."""
         outlines, outer = self.ctx.registry.outlines[self.namespace], workspaces.outline(self.resource.spec)
         current = [one[: conditions.MAX_MESSAGE] for one in workspaces.sharing_warnings(outer, outlines)]
+        current += shared_slots.warnings(outer, outlines)
         current += [_NO_NOTICES] if self.ctx.misses_failed_runs(self.broker) else []
-        prefixes = (workspaces.WARNING_PREFIX, _NO_NOTICES)
+        prefixes = (workspaces.WARNING_PREFIX, shared_slots.WARNING_PREFIX, _NO_NOTICES)
         others = [one for one in status.get("warnings", ()) if not one.startswith(prefixes)]
-        return status | {"warnings": [*current, *others][:MAX_WARNINGS]} if current or "warnings" in status else status
+        if definition.is_applied(self.resource):
+            # An earlier release, which knew fewer pitfalls, may have applied the template.
+            others = list(dict.fromkeys([*others, *self._pitfalls()]))
+        if not (current or others or "warnings" in status):
+            return status
+        return status | {"warnings": [*current, *others][:MAX_WARNINGS]}
+
+    def _pitfalls(self) -> list[str]:
+        return [f"spec.{warning}"[: conditions.MAX_MESSAGE] for warning in pitfalls.of_template(self.resource.spec)]
 
     def verdict(self, error: errors.AnvilError) -> Verdict:
         """Also name the node at fault."""

@@ -65,7 +65,7 @@ async def test_example(tmp_path, name, params, outcome, expected):
     documents = yaml.safe_load_all((DIRECTORY / f"{name}.yaml").read_text())
     manifests = [manifest for document in documents for manifest in document.get("items", [document])]
     for manifest in manifests:
-        assert flow_files.pod_warnings(manifest) == []
+        assert flow_files.warnings(manifest) == []
         for handler in inline.handlers("FlowTemplate", manifest["metadata"]["name"], manifest["spec"]):
             register(app, handler, tmp_path, output)
     async with testing.env(app) as env:

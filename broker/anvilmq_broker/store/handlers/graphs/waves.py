@@ -20,6 +20,7 @@ from anvilmq_broker.domain.messages.graphs import Step, StepKind
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import saving, subtrees
 from anvilmq_broker.store.handlers.graphs import cleanup_clocks, expansion, outcomes, slots
+from anvilmq_broker.store.handlers.graphs.bypassed_steps import BypassWarnings
 from anvilmq_broker.store.handlers.running import reports
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import checkpoint_rows, graph_rows
@@ -87,6 +88,7 @@ class Wave:
         self._changes: list[Change] = []
         self._payloads: list[Row] = []
         self._effects: list[Effect] = []
+        self._bypass_warnings = BypassWarnings(tx)
         self._expander = expansion.Expander(tx, self._effects)
 
     def run(self) -> list[Effect]:
@@ -169,19 +171,22 @@ class Wave:
         if not (job.is_jobless and job.started_at_ms):
             change = step_rules.skip_for_dependencies(job, step, dependencies, now)
             if (change := change or step_rules.check_inputs(job, inputs, now)) is not None:
-                lacks_result = any(one.name in step.uses and not one.completed for one in dependencies)
-                return Task(job, lambda _: self._end_unstarted(change, warn=step.cleanup and lacks_result))
+                return Task(job, lambda _: self._end_unstarted(change, node))
             return Task(job, partial(self._start, job, node), inputs)
         if step.kind is StepKind.SIGNAL:
             return None
         return self._plan_items(job, node, inputs)
 
-    def _end_unstarted(self, change: Change, *, warn: bool) -> None:
-        """Skip or fail a step. A skipped clean-up does not fail the flow, so it would otherwise go unnoticed."""
+    def _end_unstarted(self, change: Change, node: NewNode) -> None:
+        """Skip or fail a step. Warn of a skip that does not fail the flow, and could therefore go unnoticed."""
         self._changes.append(change)
-        if warn:
-            name = self._definitions[change.job.number].key
-            reports.warn_in_flow(self._tx, change.job, f"clean-up step {name!r}: {change.job.finish_message}")
+        job = change.job
+        step = graph.step_of(node)
+        dependencies = self._dependencies[job.number]
+        if not step.cleanup:
+            self._bypass_warnings.check(job, node, dependencies)
+        elif any(outcome.name in step.uses and not outcome.completed for outcome in dependencies):
+            reports.warn_in_flow(self._tx, job, f"clean-up step {node.key!r}: {job.finish_message}")
 
     def _plan_owner(self, job: Job, step: Step) -> Task | None:
         children = self._children[job.number]

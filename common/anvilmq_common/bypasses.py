@@ -1,0 +1,60 @@
+"""Finds the steps that a run bypasses when an optional step fails (rule 9.4).
+
+A step that needs the result of a failed optional step is skipped, and that skip does not stop the steps after it. If the
+skipped step is a gate, the run continues without the check. `lint` predicts this, and the broker reports it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+
+class Links(NamedTuple):
+    """How a step depends on the other steps of its graph.
+
+    Attributes:
+        dependencies: All the steps that it waits for.
+        required: The steps whose results it cannot run without.
+        tested: The steps that its condition refers to.
+        needs_success: Whether it runs only if no dependency counts as failed.
+    """
+
+    name: str
+    dependencies: frozenset[str]
+    required: frozenset[str]
+    tested: frozenset[str]
+    needs_success: bool
+
+
+def step_after_skip(steps: Sequence[Links], optional: str, reader: Links) -> str | None:
+    """Return a step that still runs although the failure of the step `optional` has skipped `reader`, or None.
+
+    `steps` omits the clean-up steps, which run in any case. A step whose condition tests one of the affected steps has
+    been written with this case in mind, so it does not count.
+    """
+    if optional not in reader.required or optional in reader.tested:
+        return None
+    skipped = _skipped_with(steps, reader.name)
+    for step in steps:
+        if step.name in skipped or optional in step.required or not step.needs_success:
+            continue
+        is_deliberate = optional in step.tested or not skipped.isdisjoint(step.tested)
+        if not skipped.isdisjoint(step.dependencies) and not is_deliberate:
+            return step.name
+    return None
+
+
+def remedy(optional: str) -> str:
+    """Say how to keep a step from being bypassed."""
+    return f"remove optional from step {optional!r}, or write $(steps.{optional}.result?) and handle null"
+
+
+def _skipped_with(steps: Sequence[Links], name: str) -> set[str]:
+    """Return a step, and the steps that cannot run without its result."""
+    skipped = {name}
+    while True:
+        more = {step.name for step in steps if not skipped.isdisjoint(step.required)} - skipped
+        if not more:
+            return skipped
+        skipped |= more

@@ -1,0 +1,32 @@
+"""Warns of valid manifests that probably do not do what their author expects. `lint` and the operator share these."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from anvilmq.manifests import foreign_references, pod_references, specs
+from anvilmq.manifests.pitfalls import image_versions, literals, skips
+
+
+def of_template(spec: Mapping[str, Any]) -> list[str]:
+    """Return the warnings for the spec of a valid FlowTemplate. Each starts with the path of a field."""
+    parsed = msgspec.convert(spec, specs.TemplateSpec)
+    plan = pod_references.plan(parsed)
+    warnings = [
+        *skips.warnings(parsed, plan.reserved),
+        *image_versions.warnings(parsed),
+        *foreign_references.warnings(spec),
+        *literals.warnings(parsed),
+        *plan.warnings,
+    ]
+    return list(dict.fromkeys(warnings))
+
+
+def of_scheduler(spec: Mapping[str, Any]) -> list[str]:
+    """Return the warnings for the spec of a valid JobScheduler."""
+    job = msgspec.convert(spec.get("jobTemplate") or {}, specs.JobTemplate)
+    warnings = [*foreign_references.warnings(spec), *pod_references.scheduler_warnings(job)]
+    return list(dict.fromkeys(warnings))

@@ -1,0 +1,52 @@
+"""Warns where `allowedNames.images` seems to limit the tag or digest of an image, but does not."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from anvilmq.manifests import allowed_names, pod_defaults, pod_references, specs
+
+_OPEN_TAG: Final = re.compile(r".*/[^/:@]+:(?!\*+$)[^/@]*\*[0-9a-f]*")
+"""Matches an entry that limits the tag, but whose last wildcard can also match `@` and a digest."""
+_REAL_LIMIT: Final = "make the whole image a reference, and list each tag or digest without a wildcard"
+
+
+def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
+    """Yield the warnings for a valid template."""
+    entries = spec.allowed_names.get("images")
+    if not entries:
+        return
+    uses_list = False
+    for field, step in spec.steps_by_field.items():
+        if step.job is None or step.job.pod is None:
+            continue
+        pod = pod_defaults.merge(step.job.pod, spec.pod_defaults)
+        for slot in pod_references.slots(pod, spec.allowed_names):
+            if allowed_names.list_for(slot.path) != "images" or not slot.references:
+                continue
+            tagged = pod_references.TAGGED_IMAGE.fullmatch(slot.text)
+            if tagged is None:
+                uses_list = True
+            elif not _allows_every_version(tagged[1], entries):
+                yield (
+                    f"{field}.job.pod{slot.field}: allowedNames.images does not apply to a reference in only the tag "
+                    f"or digest, so a run can choose any version of {tagged[1]}; to limit the version, {_REAL_LIMIT}"
+                )
+    if uses_list:
+        yield from _open_tags(entries)
+
+
+def _open_tags(entries: Sequence[str]) -> Iterator[str]:
+    for index, entry in enumerate(entries):
+        if _OPEN_TAG.fullmatch(entry):
+            yield (
+                f"allowedNames.images[{index}]: {entry} also matches a tag that is followed by any digest, and the "
+                "digest decides what runs; to limit the version, list each tag or digest without a wildcard"
+            )
+
+
+def _allows_every_version(repository: str, entries: Sequence[str]) -> bool:
+    # No tag can contain this character, so only a wildcard for the whole tag matches it.
+    return allowed_names.is_listed(f"{repository}:?", entries)

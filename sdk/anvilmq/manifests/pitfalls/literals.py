@@ -1,0 +1,66 @@
+"""Warns of text that looks as if it depended on the run, but is taken literally."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+from anvilmq.manifests import foreign_references, pod_references, specs, strings
+from anvilmq_common import references
+
+_SUBSCRIPT: Final = re.compile(r"\[(\*|\d+)\]")
+
+
+def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
+    """Yield the warnings for a valid template."""
+    for index, param in enumerate(spec.params):
+        for field, reference in _own_references(param.default, f"params[{index}].default"):
+            yield (
+                f"{field}: {reference} stays as text, because a default cannot contain references; "
+                "use the reference in the steps, or pass it from the scheduler or the outer template"
+            )
+    for field, step in spec.steps_by_field.items():
+        if step.when is not None:
+            yield from _condition_warnings(step.when, f"{field}.when")
+        yield from _subscripts(step.for_each, f"{field}.forEach")
+        if step.template is not None:
+            yield from _subscripts(step.template.params, f"{field}.template.params")
+        if step.job is not None:
+            yield from _subscripts(pod_references.data_of(step.job), f"{field}.job.data")
+            yield from _subscripts(step.job.pod, f"{field}.job.pod")
+    yield from _subscripts(spec.pod_defaults, "podDefaults")
+    yield from _subscripts(spec.result, "result")
+
+
+def _condition_warnings(when: specs.When, field: str) -> Iterator[str]:
+    for name, parts in (("all", when.all), ("any", when.any)):
+        for index, part in enumerate(parts):
+            yield from _condition_warnings(part, f"{field}.{name}[{index}]")
+    if when.all or when.any:
+        return
+    operands = {"value": when.value, "greaterThan": when.greater_than, "lessThan": when.less_than}
+    yield from _subscripts(operands, field)
+    texts = [text for _, text in strings.with_fields(operands)]
+    if not any(references.names_in(text) or foreign_references.found_in(text) for text in texts):
+        yield (
+            f"{field}: the condition has no reference, so its outcome is the same in every run; "
+            "compare a parameter or a result, as in value: $(params.NAME)"
+        )
+    for where, reference in _own_references({"in": when.is_in, "notIn": when.not_in}, field):
+        yield f"{where}: {reference} stays as text, because the list cannot contain references; put it in value"
+
+
+def _subscripts(value: Any, field: str) -> Iterator[str]:
+    """Warn of Tekton's subscripts in one of our references, where they would be part of a field's name."""
+    for where, reference in _own_references(value, field):
+        if _SUBSCRIPT.search(reference):
+            corrected = _SUBSCRIPT.sub(lambda match: "" if match[1] == "*" else f".{match[1]}", reference)
+            yield f"{where}: the brackets in {reference} are read as part of a field's name; write {corrected}"
+
+
+def _own_references(value: Any, field: str) -> Iterator[tuple[str, str]]:
+    for where, text in strings.with_fields(value, field):
+        for name in references.names_in(text):
+            if pod_references.is_valid(name) and not foreign_references.found_in(f"$({name})"):
+                yield where, f"$({name})"

@@ -1,0 +1,46 @@
+"""Warns of a template that runs a nested one with its own concurrency slot, which can never start (rule 9.14)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from anvilmq.manifests.specs import PARAMETER
+from anvilmq.manifests.workspaces import Outline
+
+WARNING_PREFIX: Final = "spec.concurrency.name: "
+_MAX_VISITS: Final = 1_000
+
+
+def warnings(outer: Outline, templates: Mapping[str, Outline]) -> list[str]:
+    """Return a warning for each nested template, at any depth, that needs the slot of the outer run."""
+    if not outer.slot_name:
+        return []
+    names = {name for name, key in _nested_keys(outer, templates) if key == outer.slot_key}
+    return [
+        f"{WARNING_PREFIX}the nested template {name} needs the slot that this template's run holds, so its step always "
+        "fails; remove concurrency from one of the two templates, or give them different names"
+        for name in sorted(names)
+    ]
+
+
+def _nested_keys(outer: Outline, templates: Mapping[str, Outline]) -> Iterator[tuple[str, str]]:
+    """Yield the nested templates that share the outer one's name, with their keys in terms of its parameters."""
+    pending = list(outer.calls)
+    # Templates that are not valid yet can form a cycle.
+    for _ in range(_MAX_VISITS):
+        if not pending:
+            return
+        name, arguments = pending.pop()
+        if name not in templates:
+            continue
+        inner = templates[name]
+        if inner.slot_name == outer.slot_name:
+            yield name, _with_arguments(inner.slot_key, arguments)
+        for called, passed in inner.calls:
+            pending.append((called, {key: _with_arguments(value, arguments) for key, value in passed.items()}))
+
+
+def _with_arguments(text: Any, arguments: Mapping[str, Any]) -> str:
+    """Replace the parameters in a text. One that was not passed gets a value that no key can have."""
+    return PARAMETER.sub(lambda match: str(arguments.get(match[1], "\0")), str(text))

@@ -1,0 +1,93 @@
+"""Warns of steps that would be skipped while the run continues and succeeds."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from anvilmq.manifests import pod_references, specs, strings
+from anvilmq_common import bypasses, references
+from anvilmq_common.references import Reference
+
+
+def warnings(spec: specs.TemplateSpec, pod_values: Mapping[str, Mapping[str, str]]) -> Iterator[str]:
+    """Yield the warnings for a valid template. `pod_values` has the references in each step's pod."""
+    links = {step.name: _links(step, pod_values.get(step.name)) for step in spec.steps_by_field.values()}
+    yield from _bypassed_steps(spec, links)
+    may_lack_result = _may_lack_result(spec, links)
+    for field, step in spec.steps_by_field.items():
+        if step.when is None or len(step.when.any) < 2:
+            continue
+        handles_failure = step.run_if in ("Failed", "Finished") or field.startswith("finally")
+        doubtful = set(links) if handles_failure else may_lack_result
+        needed_anyway = _required(_input_references(step, pod_values.get(step.name)))
+        yield from _overruled_conditions(field, step.name, step.when.any, doubtful - needed_anyway)
+
+
+def _bypassed_steps(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links]) -> Iterator[str]:
+    ordinary = [links[step.name] for step in spec.steps]
+    optional_steps = {step.name for step in spec.steps if step.optional}
+    for index, reader in enumerate(ordinary):
+        for optional in sorted(reader.required & optional_steps):
+            later = bypasses.step_after_skip(ordinary, optional, reader)
+            if later is not None:
+                problem = (
+                    f"if the optional step {optional!r} fails, step {reader.name!r} is skipped, "
+                    f"but step {later!r} still runs"
+                )
+                yield f"steps[{index}]: {problem}; {bypasses.remedy(optional)}"
+
+
+def _overruled_conditions(field: str, name: str, choices: list[specs.When], doubtful: set[str]) -> Iterator[str]:
+    """Warn of a condition in `any` whose missing result would stop a step, although another condition is met."""
+    required = [_required(_condition_references(choice)) for choice in choices]
+    needed_by_all = set.intersection(*required)
+    for index, needed in enumerate(required):
+        for other in sorted(needed & doubtful - needed_by_all):
+            yield (
+                f"{field}.when.any[{index}]: if step {other!r} does not complete, step {name!r} does not run, "
+                f"even if another condition is met; write $(steps.{other}.result?) to get null instead"
+            )
+
+
+def _may_lack_result(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links]) -> set[str]:
+    """Return the steps that can end without a result in a run that succeeds."""
+    names = {step.name for step in spec.steps if step.when or step.optional or step.run_if == "Failed"}
+    while True:
+        more = {name for name, step in links.items() if step.required & names} - names
+        if not more:
+            return names
+        names |= more
+
+
+def _links(step: specs.Step, pod_values: Mapping[str, str] | None) -> bypasses.Links:
+    tested = _condition_references(step.when) if step.when else []
+    used = [*tested, *_input_references(step, pod_values)]
+    return bypasses.Links(
+        name=step.name,
+        dependencies=frozenset({*step.depends_on, *(reference.step for reference in used)}),
+        required=frozenset(_required(used)),
+        tested=frozenset(reference.step for reference in tested),
+        needs_success=step.run_if in (None, "Succeeded"),
+    )
+
+
+def _input_references(step: specs.Step, pod_values: Mapping[str, str] | None) -> list[Reference]:
+    data = pod_references.data_of(step.job) if step.job else None
+    params = step.template.params if step.template else None
+    return _references_in([data, params, step.for_each, pod_values])
+
+
+def _condition_references(when: specs.When) -> list[Reference]:
+    comparisons = [when, *when.all, *when.any]
+    return _references_in([[one.value, one.greater_than, one.less_than] for one in comparisons])
+
+
+def _references_in(value: Any) -> list[Reference]:
+    """Return the references to other steps in the strings of a value."""
+    texts = (text for _, text in strings.with_fields(value))
+    return [reference for text in texts for reference in references.found_in(text) if reference.step]
+
+
+def _required(used: list[Reference]) -> set[str]:
+    return {reference.step for reference in used if reference.part == "result" and not reference.optional}

@@ -1,0 +1,30 @@
+"""Lists the strings in a manifest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+_NUMBERED: Final = ("steps", "finally", "nodes", "params")
+"""The top-level lists of a spec whose items are identified by their position, as they are in errors."""
+
+
+def with_fields(value: Any, field: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the path and the text of each string value. A list item is identified by its name if it has one."""
+    stack = [(field, value)]
+    while stack:
+        field, value = stack.pop()
+        if isinstance(value, str):
+            yield field, value
+        elif isinstance(value, dict):
+            prefix = f"{field}." if field else ""
+            stack += [(f"{prefix}{key}", item) for key, item in reversed(value.items())]
+        elif isinstance(value, list | tuple):
+            items = [(f"{field}[{_label(field, index, item)}]", item) for index, item in enumerate(value)]
+            stack += reversed(items)
+
+
+def _label(field: str, index: int, item: Any) -> object:
+    if isinstance(item, dict) and field not in _NUMBERED:
+        return item.get("name", index)
+    return index
