@@ -21,9 +21,12 @@ export VIRTUAL_ENV=$PWD/build/lowest
 # `make test` runs every page of the manual. These are the pages that use further dependencies.
 pages="first-job or back-up or middleware or outbox or secure or test-your or web-servers"
 
+# `make e2e-data` opens the data of every release, so only the latest is opened here.
+latest_data="not test_data.py or schema-27"
+
 # The ignored tests run the code of earlier releases, which needs a newer protobuf.
 "$VIRTUAL_ENV/bin/pytest" -q --numprocesses=2 --dist=worksteal -W ignore::DeprecationWarning \
-    -k "not (test_each_tutorial or test_each_guide or test_help_loads) or $pages" "$@" \
+    -k "($latest_data) and (not (test_each_tutorial or test_each_guide or test_help_loads) or $pages)" "$@" \
     tests/compatibility \
     --ignore=tests/compatibility/test_older_brokers.py \
     --ignore=tests/compatibility/test_suspended_handlers.py \

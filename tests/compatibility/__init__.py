@@ -1,1 +1,1 @@
-"""Checks that released interfaces and stored data keep working. Never edit the files in baseline/."""
+"""Checks that released interfaces and stored data keep working. Never remove anything from baseline/."""

@@ -50,7 +50,7 @@ private names:
   from anvilmq._flow_calls import: "#"
   testing._EngineClock: testing.EngineClock
 
-releases: [0c682d2, 88a466e, b93a2b5, a7a97acc, 0bd1a236, 63bc88ad]
+releases: [0c682d2, 88a466e, b93a2b5, a7a97acc, 0bd1a236, 63bc88ad, 69ed2db9]
 
 differences:
   - reason: An asyncio timeout around a durable wait now logs a warning, so a job that failed for it continues, as in 0.2.

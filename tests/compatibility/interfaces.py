@@ -156,18 +156,35 @@ def _schema(path, schema, document):
 INTERFACES = [python, cli, settings, metrics, crds, helm]
 
 
+def released_facts(name, until=None):
+    """Return the facts of every release, or of those up to a commit. Each release's additions follow its commit."""
+    facts = set()
+    release = ""
+    for line in (BASELINE / f"{name}.txt").read_text().splitlines():
+        if not line.startswith("# "):
+            facts.add(line)
+        elif release == until:
+            break
+        else:
+            release = line.removeprefix("# ")
+    assert until in (None, release), f"no baseline has been recorded for {until}"
+    return facts
+
+
 def incompatibilities(interface):
     """Return the facts that any release had and this checkout lacks, and the new requirements on their callers."""
     current = set(interface())
-    released = {fact for file in BASELINE.rglob(f"{interface.__name__}.txt") for fact in file.read_text().splitlines()}
+    released = released_facts(interface.__name__)
     assert released
     removed = sorted(fact for fact in released - current if REQUIRED not in fact)
     return removed + sorted(fact for fact in current - released if fact.partition(REQUIRED)[0] in released)
 
 
 if __name__ == "__main__":
-    directory = BASELINE / sys.argv[1]
-    directory.mkdir()
+    commit = sys.argv[1]
+    (BASELINE / commit).mkdir()
     recorders = {interface.__name__: interface for interface in [*INTERFACES, node]} | {"python": documented_python}
     for name, recorder in recorders.items():
-        (directory / f"{name}.txt").write_text("".join(f"{fact}\n" for fact in sorted(set(recorder()))))
+        added = sorted(set(recorder()) - released_facts(name))
+        with (BASELINE / f"{name}.txt").open("a") as file:
+            file.writelines(f"{line}\n" for line in [f"# {commit}", *added])

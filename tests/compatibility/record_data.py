@@ -1,6 +1,6 @@
 """Records a data directory, a PostgreSQL schema and a backup, and the responses that the broker serves from each.
 
-Run this once per released schema, in a checkout of the release: python -m tests.compatibility.record_data schema-23
+Run this once per released schema, in a checkout of the release: python -m tests.compatibility.record_data schema-27
 """
 
 import asyncio
@@ -85,6 +85,12 @@ VERSIONED = {
     "version": "1.2.0",
     "update_policy": "UPDATE_POLICY_NEW_RUNS",
     "root": {"graph": {"steps": [{"name": "migrate", "job": job("versioned", "migrate")}]}},
+}
+LIMITED = {
+    "name": "limited",
+    "parameters": [{"name": "name", "type": "PARAMETER_TYPE_STRING"}],
+    "concurrency": {"limit": 1},
+    "root": {"graph": {"steps": [{"name": "run", "job": job("limited", "run", data=encode("$(params.name)"))}]}},
 }
 # Repeating these calls must change nothing, which shows that stored digests and content hashes still match.
 IDEMPOTENT_CALLS = [
@@ -293,6 +299,26 @@ def write_scheduler_history(client):
         client.settle(client.claim("history")[0], outcome, **fields)
 
 
+def write_limited_runs(client):
+    """Create a failed run of a limited template, a run that holds its slot, and two that wait in line."""
+    client.call("FlowTemplate/UpsertFlowTemplate", template=LIMITED)
+    for name in ("failed", "holder", "first", "second"):
+        client.call("FlowTemplate/RunFlowTemplate", template="limited", parameters_json=json.dumps({"name": name}))
+    client.settle(client.claim("limited")[0], "FAIL", error=ERROR, non_retryable=True)
+
+
+def write_done_step(client):
+    """Create a run whose first step was marked as done without a result."""
+    steps = [
+        {"name": "load", "job": job("repaired", "load")},
+        {"name": "publish", "job": job("repaired", "publish"), "depends_on": ["load"]},
+    ]
+    client.call("Flow/AddFlow", root={"graph": {"name": "repaired", "steps": steps}})
+    [load] = client.claim("repaired")
+    client.settle(load, "FAIL", error=ERROR, non_retryable=True)
+    client.call("Flow/RetryFlow", flow_id=load["flow_id"], done_step="load")
+
+
 def write_application_jobs(client):
     """Let the real SDK and Celery write their own formats."""
     with mock.patch("time.time_ns", return_value=RECORDED_AT_MS * 1_000_000):
@@ -345,6 +371,8 @@ def write(directory, **settings):
         write_composed_graphs(client)
         write_pinned_run(client)
         write_scheduler_history(client)
+        write_limited_runs(client)
+        write_done_step(client)
         stored_results.write(client)
         write_application_jobs(client)
     return active
@@ -356,7 +384,7 @@ def archive(name, directory):
 
 
 def transcribe(name, client, active):
-    with (BASELINE / f"{name}.jsonl").open("x") as transcript:
+    with gzip.open(BASELINE / f"{name}.jsonl.gz", "xt") as transcript:
         for method, request in [*IDEMPOTENT_CALLS, *reads(client), ("Worker/RenewLeases", {"leases": [active]})]:
             print(json.dumps([method, request, client.call(method, **request)]), file=transcript)
 

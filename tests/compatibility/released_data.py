@@ -30,7 +30,7 @@ def load_dump(name, url):
 def stored(request, tmp_path):
     """Unpack recorded data, and provide a way to open it and the calls that its release served from it."""
     name = request.param
-    lines = [] if "-held" in name else (BASELINE / f"{name}.jsonl").read_text().splitlines()
+    lines = [] if "-held" in name else gzip.decompress((BASELINE / f"{name}.jsonl.gz").read_bytes()).splitlines()
     transcript = [json.loads(line) for line in lines]
 
     def opened_with(**settings):

@@ -24,13 +24,14 @@ from tests.support.waiting import wait_until
 stored = released_data.stored
 
 SUFFIX = "-postgres" if SELECTED == ["postgres"] else ""
-SINCE_SCHEMA_23 = [f"schema-23{SUFFIX}"]
+SINCE_SCHEMA_27 = [f"schema-27{SUFFIX}"]
+SINCE_SCHEMA_23 = [f"schema-23{SUFFIX}", *SINCE_SCHEMA_27]
 SINCE_SCHEMA_22 = [f"schema-22{SUFFIX}", *SINCE_SCHEMA_23]
 SINCE_SCHEMA_20 = [f"schema-20{SUFFIX}", *SINCE_SCHEMA_22]
 SINCE_SCHEMA_15 = [f"schema-15{SUFFIX}", *SINCE_SCHEMA_20]
 SINCE_SCHEMA_7 = [f"schema-7{SUFFIX}", *SINCE_SCHEMA_15]
 STORES = SINCE_SCHEMA_7 if SUFFIX else ["schema-1", *SINCE_SCHEMA_7]
-BACKUPS = [f"schema-{version}-backup" for version in (7, 15, 20, 22, 23)]
+BACKUPS = [f"schema-{version}-backup" for version in (7, 15, 20, 22, 23, 27)]
 
 
 @pytest.mark.parametrize("stored", [*STORES, *BACKUPS], indirect=True)
@@ -233,7 +234,22 @@ def test_run_keeps_its_version_and_scheduler_keeps_its_history(stored):
         wait_until(runs, ["FAILED", "COMPLETED", "COMPLETED"])
 
 
-@pytest.mark.parametrize("stored", [f"schema-23-held{SUFFIX}"], indirect=True)
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_27, indirect=True)
+def test_limited_runs_keep_their_slot_and_their_places_in_line(stored):
+    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+        for name in ("holder", "first", "second"):
+            [delivery] = client.claim("limited", max_jobs=10)
+            assert delivery["data"] == encode(name)
+            client.settle(delivery)
+
+
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_27, indirect=True)
+def test_step_that_was_marked_as_done_does_not_run(stored):
+    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+        assert [delivery["name"] for delivery in drain(client, "repaired")] == ["publish"]
+
+
+@pytest.mark.parametrize("stored", [f"schema-{version}-held{SUFFIX}" for version in (23, 27)], indirect=True)
 def test_restore_hold_lasts_until_the_broker_is_resumed(stored):
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
         assert client.call("System/GetServerInfo")["restore_held_at_ms"] == str(RECORDED_AT_MS)

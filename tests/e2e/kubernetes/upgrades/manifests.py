@@ -20,7 +20,7 @@ def template(name, *steps, **spec):
 
 
 def baseline(commit):
-    return set((interfaces.BASELINE / commit / "crds.txt").read_text().splitlines())
+    return interfaces.released_facts("crds", until=commit)
 
 
 def new_fields(before, after):
