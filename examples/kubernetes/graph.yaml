@@ -36,7 +36,7 @@ spec:
   flow:
     templateRef: {name: nightly-sales}
 ---
-# A pod returns its result by writing it to /dev/termination-log.
+# A pod returns its result by appending NAME=TEXT or NAME:=JSON lines to $ANVILMQ_RESULT_FILE.
 apiVersion: anvilmq.io/v1alpha1
 kind: WorkerPool
 metadata: {name: etl}
@@ -44,28 +44,31 @@ spec:
   queues: [etl, mail]
   handlers:
   - name: list-files
+    resultFrom: Fields
     pod:
       spec:
         containers:
         - name: main
           image: busybox:1.37
           env: [{name: DAY, value: $(data.day)}]
-          command: [sh, -c, 'printf ''{"files": ["%s-eu.csv", "%s-us.csv"]}'' "$DAY" "$DAY" > /dev/termination-log']
+          command: [sh, -c, 'printf ''files:=["%s-eu.csv", "%s-us.csv"]\n'' "$DAY" "$DAY" >> "$ANVILMQ_RESULT_FILE"']
   - name: convert
+    resultFrom: Fields
     pod:
       spec:
         containers:
         - name: main
           image: busybox:1.37
           env: [{name: FILE, value: $(data.path)}]
-          command: [sh, -c, 'printf ''"%s.parquet"'' "${FILE%.csv}" > /dev/termination-log']
+          command: [sh, -c, 'echo "table=${FILE%.csv}.parquet" >> "$ANVILMQ_RESULT_FILE"']
   - name: check
+    resultFrom: Fields
     pod:
       spec:
         containers:
         - name: main
           image: busybox:1.37
-          command: [sh, -c, 'cat "$ANVILMQ_PAYLOAD_FILE"; echo ''{"suspicious": true}'' > /dev/termination-log']
+          command: [sh, -c, 'cat "$ANVILMQ_PAYLOAD_FILE"; echo suspicious:=true >> "$ANVILMQ_RESULT_FILE"']
   - name: publish
     pod:
       spec:

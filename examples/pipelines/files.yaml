@@ -13,15 +13,20 @@ items:
     steps:
     - name: count
       job:
-        resultFrom: LastLine
+        resultFrom: Fields
         pod:
           spec:
             containers:
             - name: main
               image: &image busybox:1.37
               env: [{name: NAMES, value: $(params.names)}]
-              command: [sh, -ec, 'cd /workspace; rows=$(cat $NAMES); echo "$rows" | wc -l']
-    result: $(steps.count.result)
+              command: [sh, -ec]
+              args:
+              - |
+                cd /workspace
+                rows=$(cat $NAMES)
+                echo "rows:=$(echo "$rows" | wc -l)" >> "$ANVILMQ_RESULT_FILE"
+    result: $(steps.count.result.rows)
 - apiVersion: anvilmq.io/v1alpha1
   kind: FlowTemplate
   metadata: {name: files}
@@ -45,7 +50,7 @@ items:
     - name: list
       dependsOn: [download]
       job:
-        resultFrom: LastLine
+        resultFrom: LastLine  # The names of 500 files exceed the 4 KiB that Fields allows.
         pod:
           spec:
             containers:
@@ -58,7 +63,7 @@ items:
       template: {name: count-rows, params: {names: $(item)}}
     - name: check
       job:
-        resultFrom: LastLine
+        resultFrom: Fields
         pod:
           spec:
             containers:
@@ -67,6 +72,6 @@ items:
               args:
               - |
                 total=$(($(echo "$COUNTS" | tr -d '[]' | tr , +)))
-                echo $total
+                echo "rows:=$total" >> "$ANVILMQ_RESULT_FILE"
                 test $total = $((FILES * (FILES + 1) / 2))
-    result: {rows: $(steps.check.result)}
+    result: $(steps.check.result)

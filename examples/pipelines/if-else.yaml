@@ -13,18 +13,18 @@ spec:
   - name: quick
     when: {value: $(params.rows), lessThan: 1000}
     job:
-      resultFrom: LastLine
-      pod: {spec: {containers: [{name: main, args: ['echo 1']}]}}
+      resultFrom: Fields
+      pod: {spec: {containers: [{name: main, args: ['echo passes:=1 >> "$ANVILMQ_RESULT_FILE"']}]}}
   - name: thorough
     when: {value: $(steps.quick.state), in: [skipped]}
     job:
-      resultFrom: LastLine
-      pod: {spec: {containers: [{name: main, args: ['echo 2']}]}}
+      resultFrom: Fields
+      pod: {spec: {containers: [{name: main, args: ['echo passes:=2 >> "$ANVILMQ_RESULT_FILE"']}]}}
   - name: join
     job:
       pod:
         spec:
           containers:
           - name: main
-            env: [{name: RESULTS, value: "$(steps.quick.result?) $(steps.thorough.result?)"}]
+            env: [{name: RESULTS, value: "$(steps.quick.result?.passes) $(steps.thorough.result?.passes)"}]
             args: ['echo "$RESULTS"']

@@ -12,22 +12,22 @@ spec:
   steps:
   - name: build
     job:
-      resultFrom: LastLineText
+      resultFrom: Fields
       pod:
         spec:
           containers:
           - name: main
             env: [{name: SERVICE, value: $(params.service)}]
-            args: ['echo "$SERVICE:v2"']
+            args: ['echo "image=$SERVICE:v2" >> "$ANVILMQ_RESULT_FILE"']
   - name: push
     job:
       pod:
         spec:
           containers:
           - name: main
-            env: [{name: IMAGE, value: $(steps.build.result)}]
+            env: [{name: IMAGE, value: $(steps.build.result.image)}]
             args: ['echo "pushed $IMAGE"']
-  result: $(steps.build.result)
+  result: $(steps.build.result.image)
 ---
 apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate

@@ -13,14 +13,17 @@ spec:
     parallelism: 1
     maxFailures: 2
     job:
-      resultFrom: LastLine
+      resultFrom: Fields
       maxAttempts: 1
       pod:
         spec:
           containers:
           - name: main
             env: [{name: NUMBER, value: $(item)}]
-            args: ['expr 20 / $NUMBER']
+            args:
+            - |
+              quotient=$(expr 20 / $NUMBER)
+              echo "quotient:=$quotient" >> "$ANVILMQ_RESULT_FILE"
   - name: collect
     job:
       pod:

@@ -41,7 +41,8 @@ def delete_claim(kubectl, _):
 
 def edit_template(kubectl, _):
     inner, outer = file_pipeline.templates()
-    inner["spec"]["steps"][0]["job"]["pod"]["spec"]["containers"][0]["command"] = ["echo", "0"]
+    (container,) = inner["spec"]["steps"][0]["job"]["pod"]["spec"]["containers"]
+    container["args"] = ['echo rows:=0 >> "$ANVILMQ_RESULT_FILE"']
     del inner["spec"]["workspace"], outer["spec"]["workspace"]
     kubectl.apply(inner, outer)
 

@@ -17,7 +17,8 @@ pytestmark = pytest.mark.deployed
 # Berlin left daylight saving time on 26 October 2025, so 02:30 occurred twice on that day.
 TICKS = [f"2025-10-{day}T0{int(day > 26)}:30" for day in range(23, 30)]
 NOT_SUSPICIOUS_IN_2025 = """grep -q 2025-10 "$ANVILMQ_PAYLOAD_FILE" && value=false || value=true
-echo "{\\"suspicious\\": $value}" > /dev/termination-log"""
+echo "suspicious:=$value" >> "$ANVILMQ_RESULT_FILE"
+"""
 
 
 def manifests():

@@ -12,7 +12,7 @@ import yaml
 from anvilmq import Anvil, Fail, Job, errors, testing
 from anvilmq._jobs import flow_templates
 from anvilmq.manifests import inline
-from anvilmq.pods import attempt
+from anvilmq.pods import attempt, results
 from anvilmq.pods.handlers import Handler, HandlerOwner, Pool
 from anvilmq_cli.flows import flow_files
 
@@ -23,13 +23,22 @@ CASES = [
     ("exit-handler", {}, DISK_FULL, [f"failed: {DISK_FULL}"]),
     ("if-else", {}, {"join": None}, ["1 null"]),
     ("if-else", {"rows": 1000}, {"join": None}, ["null 2"]),
-    ("partial-results", {}, {"collect": None}, ["[5,4]"]),
+    ("partial-results", {}, {"collect": None}, ['[{"quotient":5},{"quotient":4}]']),
     ("fail-fast", {}, "step 'deploy' failed: item '1' failed", ["deploying to eu", "deploying to us"]),
     ("loop-over-template", {}, ["api:v2", "web:v2"], ["pushed api:v2", "pushed web:v2"]),
     ("deadline", {}, TOO_LATE, ["locked", f"unlocked because {TOO_LATE}"]),
     ("shared-volume", {}, {"read": None}, ["1000"]),
     ("files", {"files": 30, "batch": 7}, {"rows": 465}, []),
 ]
+
+
+def finished_pod(container, message):
+    status = {"name": container["name"], "state": {"terminated": {"exitCode": 0, "message": message}}}
+    return {
+        "metadata": {"name": "example"},
+        "spec": {"containers": [container]},
+        "status": {"containerStatuses": [status]},
+    }
 
 
 def register(app, handler, directory, output):
@@ -47,12 +56,17 @@ def register(app, handler, directory, output):
             for word in (*container["command"], *container.get("args", ()))
         ]
         variables, pipe = {one["name"]: one["value"] for one in container["env"]}, asyncio.subprocess.PIPE
+        variables[attempt.RESULT_FILE] = str(message)
         process = await asyncio.create_subprocess_exec(*command, env=os.environ | variables, stdout=pipe, stderr=pipe)
         lines = (await process.communicate())[0].decode().splitlines()
         output.extend(() if source else lines)
         if process.returncode:
             raise Fail(message.read_text().strip() if message.exists() else "")
-        return json.loads(lines[-1]) if source == "LastLine" else source and lines[-1]
+        if source == "Fields":
+            return results.from_message(job, finished_pod(container, message.read_text()), container["name"], source)
+        if source == "LastLine":
+            return json.loads(lines[-1])
+        return None
 
 
 def test_every_example_is_run():
