@@ -145,7 +145,7 @@ def test_user_who_only_edits_templates_cannot_change_the_lists(shared):
 
 def test_pipeline_in_the_guide(shared, app):
     guide = (settings.ROOT / "docs/howto/migrate-from-argo-workflows.md").read_text()
-    _, ported = re.findall(r"(?s)```yaml\n(.*?)```", guide)
+    _, ported, *_ = re.findall(r"(?s)```yaml\n(.*?)```", guide)
     install(shared, parse(ported))
     assert run(app, "import", day="mon") == {"load": [None, None]}
     lines = shared("logs", "--selector=anvilmq.io/handler=import-load").splitlines()
