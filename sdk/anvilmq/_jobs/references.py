@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import warnings
 from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
@@ -17,12 +18,26 @@ _MARK: Final = b"\x00"
 Scalar = str | int | float | bool | None
 
 
+def _warn_of_boolean_use() -> bool:
+    """Return True, as for any tuple. Raising would stop working programs that test `if condition:` for None."""
+    warnings.warn(
+        "a condition is always true in Python, so `and`, `or`, `not` and `if` do not evaluate it. "
+        "Use when=[first, second] or when=AnyOf(first, second), and compare with None to test for an absent condition.",
+        RuntimeWarning,
+        stacklevel=3,
+    )
+    return True
+
+
 class Condition(NamedTuple):
     """The `when` option of a step. Create one with `Reference.is_in` or `Reference.not_in`."""
 
     value: Reference
     options: tuple[Scalar, ...]
     negated: bool
+
+    def __bool__(self) -> bool:
+        return _warn_of_boolean_use()
 
 
 class Bound(NamedTuple):
@@ -31,6 +46,9 @@ class Bound(NamedTuple):
     value: Reference
     limit: float | Reference
     is_upper: bool
+
+    def __bool__(self) -> bool:
+        return _warn_of_boolean_use()
 
 
 class Reference:

@@ -3,7 +3,7 @@
 import pytest
 
 from anvilmq import Graph, errors, testing
-from anvilmq.graphs import AnyOf, Template, item, param, run_id
+from anvilmq.graphs import AnyOf, Step, Template, item, param, run_id
 from anvilmq_broker.gateway import features
 from tests.unit.sdk.flows.sample_jobs import Jobs
 
@@ -150,3 +150,10 @@ async def test_fields_of_a_parameter_are_selected_and_a_missing_one_rejects_the_
             await jobs.app.run_template("build", {"build": {"tags": ["a"], "push": True}})
         with pytest.raises(errors.AnvilError, match="unknown placeholder"):
             await jobs.app.store_template("text", graph, parameters={"build": str})
+
+
+@pytest.mark.parametrize("condition", [Step("count").result.is_in(1), Step("count").result.less_than(9)])
+def test_condition_used_as_a_boolean_is_true_and_warns_at_the_caller(condition):
+    with pytest.warns(RuntimeWarning, match=r"Use when=\[first, second\]") as caught:
+        assert (condition and "second") == "second"
+    assert [warning.filename for warning in caught] == [__file__]
