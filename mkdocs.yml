@@ -88,6 +88,7 @@ nav:
       - reference/errors.md
       - reference/limits.md
       - reference/semantics.md
+      - reference/bullmq.md
       - reference/platforms.md
       - reference/glossary.md
   - Contributing:

@@ -174,7 +174,11 @@ e2e-backlog: ## Copy 100,000 jobs from BullMQ across an interruption (e2e-node c
 e2e-bullmq-long: ## Compare 10 times as many generated cases with BullMQ, and measure the getters with 100,000 jobs
 	@DIFFERENTIAL_SCALE=10 GETTER_JOBS=100000 $(MAKE) --no-print-directory e2e-node ARGS="-k 'both_sides or getters_transfer'"
 
-e2e-applications: ## Migrate Next.js, NestJS and esbuild applications from BullMQ, and workspaces with npm, pnpm and Yarn
+e2e-bullmq-programs: ## Compare 300 random programs with BullMQ, starting at a new seed or at SEED
+	@DIFFERENTIAL_PROGRAMS=300 DIFFERENTIAL_SEED=$(or $(SEED),$$(date +%s)) \
+		$(MAKE) --no-print-directory e2e-node ARGS="-k 'both_sides and bullmq-programs'"
+
+e2e-applications: ## Migrate Medusa, Next.js, NestJS and esbuild applications and workspaces from BullMQ, and run Vitest
 	@$(MAKE) --no-print-directory e2e-node ARGS="-o python_files=slow_applications.py"
 
 twins: ## Compare CronJobs with their imports under every fault on a kind cluster (e2e-cluster omits the slow ones)

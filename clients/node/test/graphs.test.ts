@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { test } from "node:test";
 import { chain, flowOutcome, Graph, item, parallel, param, templateRun, UnrecoverableError } from "@anvilmq/client";
 import { rpc, setup, until } from "./support";
@@ -256,4 +257,29 @@ test("a failed step can be marked as done", async (t) => {
   await assert.rejects(run.waitUntilFinished(), /no space/);
   await run.retry({ done: "load", result: { rows: 3 } });
   assert.deepEqual(await run.waitUntilFinished(), { report: { rows: 3 } });
+});
+
+test("a property of a reference or a step throws, instead of omitting an option", async () => {
+  const graph = new Graph();
+  // biome-ignore lint/suspicious/noExplicitAny: JavaScript programs have no type checker.
+  const check: any = graph.step("check", { queueName: "q" });
+  assert.throws(() => check.result.ok, /steps.check.result has no value .* Use .at\("ok"\)/);
+  assert.throws(() => check.result.at("files")[0], /steps.check.result.files has no value .* Use .at\(0\)/);
+  assert.throws(() => check.ok, /step check has no property ok/);
+  assert.throws(() => graph.step("deploy", { queueName: "q", when: check.result }), /deploy.when: must be a condition/);
+  assert.equal(await Promise.resolve(item), item);
+  const warned = once(process, "warning");
+  assert.equal(check.result.path, "steps.check.result");
+  assert.match((await warned)[0].message, /Use .at\("path"\)/);
+});
+
+test("any joins branches if their results are optional", async (t) => {
+  const { queueName, flows, work } = setup(t);
+  work((job) => job.name);
+  const graph = new Graph();
+  const taken = graph.step("taken", { queueName });
+  const skipped = graph.step("skipped", { queueName, when: taken.result.isIn("other") });
+  const any = [taken.result.orNull().isIn("taken"), skipped.result.orNull().isIn("skipped")];
+  graph.step("join", { queueName, when: { any } });
+  assert.deepEqual(await (await flows.addGraph(graph)).waitUntilFinished(), { join: "join" });
 });

@@ -173,7 +173,6 @@ test("the BullMQ layer rejects what it cannot honour, and names the alternative"
   const create = (options: object) => () => new bullmq.Queue("q", options);
   assert.throws(create({ connection: { host: "cache", password: "secret" } }), /connection.password: .*Use token/);
   assert.throws(create({ connection: { host: "localhost", tls: { ca: "x" } } }), /connection.tls: .*anvilmqs/);
-  assert.throws(create({ connection: { sendCommand() {} } }), /a Redis client cannot reach the broker/);
   assert.throws(create({ connection: { url: "redis://cache:6379" } }), /connection.url: must be host:port/);
   assert.throws(create({ settings: { repeatStrategy() {} } }), /repeatStrategy: .*Use a cron pattern/);
   const queue = closeAfter(t, create({ connection: { password: "", db: 0, maxRetriesPerRequest: null } })());

@@ -17,12 +17,14 @@ class Peer:
         types: The classes, options and event maps to compare. Both packages must export them.
         expressions: TypeScript for the types that a plain name does not select. `$` stands for the module.
         installed_as: The name under which another release of the package is installed.
+        page: The page that lists the unsupported members, if it is not the guide.
     """
 
     package: str
     types: tuple[str, ...]
     expressions: dict[str, str] = field(default_factory=dict)
     installed_as: str = ""
+    page: str = ""
 
     @property
     def suites(self) -> list[str]:
@@ -36,7 +38,7 @@ class Peer:
 
     def undocumented(self) -> list[str]:
         """List the members that the layer lacks and that the guide's row for their type does not name."""
-        page = (CLIENT.parents[1] / f"docs/howto/migrate-from-{self.package}.md").read_text()
+        page = (CLIENT.parents[1] / (self.page or f"docs/howto/migrate-from-{self.package}.md")).read_text()
         theirs, ours = self._members
         missing = []
         for name in self.types:

@@ -1,16 +1,36 @@
 """Applications that take long to install or build. `make e2e-applications` runs these tests."""
 
 import json
+import os
 import subprocess
 import urllib.request
 
 import pytest
 
+from anvilmq import Anvil
+from tests.e2e.docs import snippets
 from tests.e2e.node import applications
 from tests.e2e.node.commands import CLIENT, environment, run
+from tests.e2e.node.projects import install
+from tests.support import postgres
 from tests.support.broker_process import free_ports
+from tools.cluster import packages, settings
 
 pytestmark = pytest.mark.timeout(2 * applications.TIMEOUT)
+
+VITEST_SUITE = """
+import { Queue, Worker } from "@anvilmq/client";
+import { expect, test } from "vitest";
+
+test("doubles a number", { timeout: 60_000 }, async () => {
+  // Without the setup, the client would try its default address.
+  expect(process.env.ANVILMQ_URL).toMatch(/^127.0.0.1:/);
+  const queue = new Queue("doubles");
+  const worker = new Worker(queue.name, (job) => job.data * 2);
+  expect(await (await queue.add("double", 21)).waitUntilFinished()).toBe(42);
+  await Promise.all([worker.close(), queue.close()]);
+});
+"""
 
 
 @pytest.mark.parametrize(("version", "manager"), [(10, "npm"), (11, "pnpm")])
@@ -21,11 +41,11 @@ def test_nest_application(tmp_path, broker_url, version, manager):
 
 def test_next_application(tmp_path, broker_url):
     project = applications.migrate(tmp_path, "next", "next@16", "react@19", "react-dom@19")
-    settings = applications.settings(broker_url) | {"NEXT_TELEMETRY_DISABLED": "1"}
-    run("node_modules/.bin/next", "build", cwd=project, timeout=applications.TIMEOUT, **settings)
+    variables = applications.settings(broker_url) | {"NEXT_TELEMETRY_DISABLED": "1"}
+    run("node_modules/.bin/next", "build", cwd=project, timeout=applications.TIMEOUT, **variables)
     (port,) = free_ports(1)
     command = ["node_modules/.bin/next", "start", "--hostname", "127.0.0.1", "--port", str(port)]
-    with subprocess.Popen(command, cwd=project, env=environment(**settings), stdout=subprocess.PIPE) as server:
+    with subprocess.Popen(command, cwd=project, env=environment(**variables), stdout=subprocess.PIPE) as server:
         try:
             assert any(b"Ready" in line for line in server.stdout)
             opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -53,3 +73,42 @@ def test_recipe_switches_a_project(tmp_path, broker_url, manager, layout):
         applications.shell(project, manager, f"ANVILMQ_URL={broker_url} QUEUE={manager}-{layout} {node} main.js")
         == "42\n"
     )
+
+
+def test_medusa_runs_without_edits(tmp_path, broker_url, redis_port, monkeypatch):
+    node = settings.CACHE / "node-22"
+    packages.install_from_conda(node, "nodejs=22")
+    monkeypatch.setenv("PATH", str(node / "bin"), prepend=os.pathsep)
+    modules = (
+        f"@medusajs/{name}@2.23.1" for name in ("framework", "link-modules", "event-bus-redis", "workflow-engine-redis")
+    )
+    project = applications.migrate(tmp_path, "medusa", *modules)
+    output = run(
+        "node",
+        "main.js",
+        cwd=project,
+        ANVILMQ_URL=broker_url,
+        REDIS_URL=f"redis://127.0.0.1:{redis_port}",
+        DATABASE_URL=postgres.Server().create_database(),
+        MEDUSA_DISABLE_TELEMETRY="true",
+    )
+    assert json.loads(output.splitlines()[-1]) == {
+        "deliveries": 2,
+        "internalEvents": 1,
+        "charges": 2,
+        "retried": "done",
+        "isCompensated": True,
+        "timed-out": "reverted",
+    }
+    with Anvil(broker_url) as app:
+        assert "medusa-workflows" in [queue.name for queue in app.queues_sync()]
+
+
+def test_vitest_starts_a_temporary_broker(tmp_path):
+    project = install(tmp_path, "vitest@3", "vite@6")
+    (project / "double.spec.mjs").write_text(VITEST_SUITE)
+    with snippets.Shell(project, {"NO_COLOR": "1"}, applications.TIMEOUT) as shell:
+        for block in snippets.read("docs/howto/node.md", "## Test with a temporary broker", "## What only"):
+            if block.title:
+                shell.write(block)
+        shell.type(snippets.Command("npx vitest run double.spec.mjs", "…Tests  1 passed…"))

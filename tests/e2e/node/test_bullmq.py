@@ -1,4 +1,4 @@
-"""`@anvilmq/client/bullmq` behaves like BullMQ, and the migration guide lists whatever it lacks."""
+"""`@anvilmq/client/bullmq` behaves like BullMQ, and the manual lists whatever it lacks."""
 
 import itertools
 
@@ -20,6 +20,7 @@ BULLMQ = Peer(
         *("FlowProducer", "FlowProducerOptions", "FlowProducerListener", "FlowJob", "NodeOpts"),
         *("QueueEvents", "QueueEventsOptions", "QueueEventsListener"),
     ),
+    page="docs/reference/bullmq.md",
 )
 
 
@@ -49,7 +50,7 @@ def test_scenarios_pass_on_anvilmq(broker_url, tmp_path, suite):
 
 
 @pytest.mark.timeout(LONG_TIMEOUT + 20)
-@pytest.mark.parametrize("suite", ["fields", "options", "sequences"])
+@pytest.mark.parametrize("suite", ["fields", "options", "programs", "sequences"])
 @pytest.mark.parametrize("package", PACKAGES)
 def test_both_sides_give_the_same_outcome(tmp_path, redis_port, package, suite):
     command = ("node", "--test-reporter=spec", f"build/differential/{suite}.test.js")
@@ -71,7 +72,7 @@ def test_guide_lists_every_unsupported_member():
 
 def test_guide_lists_every_unsupported_member_of_bullmq_5():
     types = tuple(name for name in BULLMQ.types if name != "FlowProducerOptions")
-    assert Peer("bullmq", types, installed_as="bullmq5").undocumented() == []
+    assert Peer("bullmq", types, installed_as="bullmq5", page=BULLMQ.page).undocumented() == []
 
 
 def test_scenarios_use_every_supported_member():

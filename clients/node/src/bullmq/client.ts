@@ -8,6 +8,7 @@ import { checkTelemetry, type Telemetry } from "../common/telemetry";
 import { anything, type Check, callable, ignored, text } from "../common/validation";
 import * as settings from "../transport/settings";
 import { openShape, toCount } from "./input";
+import { checkRedisClient, isRedisClient } from "./redis";
 
 /** The client's connection options. The broker's address can also be given as `host` and `port`. */
 export interface ConnectionOptions extends settings.ConnectionOptions {
@@ -62,8 +63,9 @@ export const checkSettings = openShape(
 
 export function toConnection(connection: QueueBaseOptions["connection"]): settings.BaseOptions["connection"] {
   if (typeof connection !== "object" || connection === null) return connection;
-  if (connection instanceof EventEmitter || "sendCommand" in connection) {
-    throw new TypeError('connection: a Redis client cannot reach the broker. Use { url: "host:port" }.');
+  if (isRedisClient(connection)) {
+    checkRedisClient();
+    return undefined;
   }
   const { host, port, tls, ...others } = connection;
   // An application's settings often include empty credentials and the default database.

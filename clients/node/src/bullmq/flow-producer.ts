@@ -4,7 +4,7 @@ import { defineAliases } from "../common/aliases";
 import * as internal from "../common/internal";
 import type { Untyped } from "../common/payloads";
 import { countAdded, type ProducerTelemetry, type Propagate, traceAdd } from "../common/telemetry";
-import { anything, array, ignored, shape, text } from "../common/validation";
+import { anything, array, ignored, text } from "../common/validation";
 import type { FlowNode } from "../producer/flow-nodes";
 import { FlowWriter, type StoredNode } from "../producer/flows";
 import { estimateSize, toFailurePolicy } from "../producer/job-options";
@@ -15,6 +15,7 @@ import { BASE_FIELDS, emitSafely, type QueueBaseOptions, QueueName, toProducerCo
 import { openShape } from "./input";
 import { Job } from "./job";
 import { type JobsOptions, type ParentOptions, toFailureOptions, toNodeKey, toSpec } from "./job-options";
+import { defineRedisMembers } from "./redis";
 
 export interface FlowJob {
   name: string;
@@ -49,10 +50,14 @@ const checkOptions = openShape({
   ...BASE_FIELDS,
   ...ignored("defaultJobOptions", "streams", "skipMetasUpdate", "settings"),
 });
-const checkNode = shape<FlowJob>(
-  { name: anything, queueName: text, data: anything, prefix: anything, opts: anything, children: array },
-  { required: ["queueName"] },
-);
+const checkNode = openShape<FlowJob>({
+  name: anything,
+  queueName: anything,
+  data: anything,
+  prefix: anything,
+  opts: anything,
+  children: array,
+});
 
 export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   /** @internal */
@@ -134,6 +139,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   /** Every node gets an ID before it is stored, so that its children can name it in their options. */
   #toNode(flow: FlowJob, path: string, parent: ParentOptions | undefined, shared: Shared): FlowNode {
     checkNode(flow, path);
+    text(flow.queueName, `${path}.queueName`);
     const queue = new QueueName(flow.queueName, flow.prefix || this.opts.prefix);
     const options = shared.propagate({
       ...shared.queuesOptions?.[flow.queueName]?.defaultJobOptions,
@@ -169,3 +175,4 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
 }
 
 defineAliases(FlowProducer.prototype, ["connection"]);
+defineRedisMembers(FlowProducer.prototype);

@@ -21,14 +21,17 @@ export function toFlag<T>(value: T): T | boolean {
   return value === 0 || value === 1 ? Boolean(value) : value;
 }
 
+/** Emits a warning unless there has been one about this subject. */
+export function warnOnce(subject: string, message: string): void {
+  if (warned.has(subject) || warned.size === MAX_WARNINGS) return;
+  warned.add(subject);
+  process.emitWarning(message, "AnvilMQWarning");
+}
+
 /** Like `shape`, but an option that has neither a check nor a hint causes only a warning, because BullMQ ignores it. */
 export function openShape<T>(fields: Record<keyof T, Check>, hints: Record<string, string> = {}): Check {
   return shape(fields, {
     hints,
-    onUnknown(name, path) {
-      if (warned.has(name) || warned.size === MAX_WARNINGS) return;
-      warned.add(name);
-      process.emitWarning(`${path}: unknown option, which has no effect`, "AnvilMQWarning");
-    },
+    onUnknown: (name, path) => warnOnce(name, `${path}: unknown option, which has no effect`),
   });
 }

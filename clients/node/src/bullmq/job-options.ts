@@ -270,10 +270,13 @@ function parseObject(json: string | undefined): Untyped {
   }
 }
 
-/** Applies BullMQ's rules, so that code that works here also works there. */
+/** Applies BullMQ's rules, but allows colons, as it did before 5.58.7. */
 function checkJobId(jobId: string, path: string): void {
   client.JOB_FIELDS.jobId(jobId, `${path}.jobId`);
   if (jobId === "0" || jobId.startsWith("0:")) throw new TypeError("JobId cannot be '0' or start with '0:'");
   if (String(Number.parseInt(jobId, 10)) === jobId) throw new TypeError("Custom Id cannot be integers");
-  if (![1, 3].includes(jobId.split(":").length)) throw new TypeError("Custom Id cannot contain :");
+  // The ID of a scheduler's run has three parts, and can be passed back along with the run's other options.
+  if (jobId.startsWith("repeat:") && jobId.split(":").length !== 3) {
+    throw new TypeError(`${path}.jobId: cannot start with "repeat:", which is reserved for schedulers`);
+  }
 }

@@ -458,6 +458,10 @@ export class Job<
     return true;
   }
 
+  protected override get [internal.keepsEveryProgress](): boolean {
+    return true;
+  }
+
   protected override get [internal.keepLogLines](): number | undefined {
     return this.opts.keepLogs ? Math.min(this.opts.keepLogs, MAX_STORED_LINES) : undefined;
   }

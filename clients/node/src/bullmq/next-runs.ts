@@ -16,17 +16,58 @@ export async function removeOutdatedRun(
   scheduler: api.Scheduler,
   spec: Spec,
 ): Promise<boolean> {
-  const { name, lastJobId, lastState } = scheduler;
-  const run = lastState === api.JobState.WAITING ? await readJob(connection, lastJobId) : undefined;
-  if (!run || run.starts) return false;
+  const run = await readPendingRun(connection, scheduler);
+  if (!run) return false;
   const definitionOf = (job: Spec | api.Job) => [job.name, job.data.toString(), readOptions(job)];
   if (isDeepStrictEqual(definitionOf(run), definitionOf(spec))) return false;
+  return removeWaitingRuns(connection, scheduler, run.createdAtMs, run.createdAtMs);
+}
+
+/**
+ * Removes the run that a deleted scheduler added at a tick, unless it has started.
+ *
+ * BullMQ removes such a run because it is still delayed. It keeps a run that an upsert or a promotion added at once.
+ */
+export async function removeDueRun(connection: Connection, scheduler: api.Scheduler): Promise<void> {
+  const run = await readPendingRun(connection, scheduler);
+  if (run && isFromTick(run, scheduler)) {
+    await removeWaitingRuns(connection, scheduler, run.createdAtMs, run.createdAtMs);
+  }
+  // The next tick can have come after the scheduler was read.
+  if (scheduler.nextTickAtMs) await removeWaitingRuns(connection, scheduler, scheduler.nextTickAtMs);
+}
+
+async function readPendingRun(connection: Connection, scheduler: api.Scheduler): Promise<api.Job | undefined> {
+  if (scheduler.lastState !== api.JobState.WAITING) return undefined;
+  const run = await readJob(connection, scheduler.lastJobId);
+  return run?.starts ? undefined : run;
+}
+
+/** A triggered run has the time of its trigger, whereas the ticks of a pattern are at whole seconds. */
+function isFromTick({ tickAtMs }: api.Job, { spec, lastTickAtMs }: api.Scheduler): boolean {
+  const { everyMs = 0, offsetMs = 0 } = spec?.schedule ?? {};
+  return tickAtMs <= lastTickAtMs && (tickAtMs - offsetMs) % (everyMs || 1000) === 0;
+}
+
+/** Removes the waiting runs that were created in an inclusive period, and returns whether there were any. */
+async function removeWaitingRuns(
+  connection: Connection,
+  scheduler: api.Scheduler,
+  fromMs: number,
+  untilMs?: number,
+): Promise<boolean> {
   // Unlike a request for one ID, a filter cannot delete a run that has started or finished in the meantime.
   const filter = {
-    ...{ queue: run.queue, scheduler: name, states: [api.JobState.WAITING] },
-    ...{ createdAfterAtMs: run.createdAtMs - 1, createdBeforeAtMs: run.createdAtMs + 1 },
+    queue: scheduler.spec?.job?.queue,
+    scheduler: scheduler.name,
+    states: [api.JobState.WAITING],
+    createdAfterAtMs: fromMs - 1,
+    createdBeforeAtMs: untilMs && untilMs + 1,
   };
-  return (await connection.collect("DeleteJobs", { filter }, (page) => [page.deletedCount])).some(Boolean);
+  const counts = await connection
+    .collect("DeleteJobs", { filter }, (page) => [page.deletedCount])
+    .catch(ignoreNotFound);
+  return counts?.some(Boolean) ?? false;
 }
 
 /** A scheduler's next run. BullMQ stores it as a delayed job, whereas the broker creates the job only when it is due. */

@@ -10,6 +10,7 @@ import { BASE_FIELDS, type EventsOf, emitSafely, type QueueBaseOptions, QueueNam
 import { toFailedReason } from "./errors";
 import { openShape } from "./input";
 import { UNNAMED } from "./job-options";
+import { defineRedisMembers } from "./redis";
 
 export interface QueueEventsOptions extends QueueBaseOptions {
   autorun?: boolean;
@@ -143,3 +144,5 @@ export class QueueEvents<Result = Untyped> extends QueueEventsBase<EventsOf<Queu
     return details;
   }
 }
+
+defineRedisMembers(QueueEvents.prototype);

@@ -31,8 +31,9 @@ import { Job, type JobJson, type JobState, toJobState } from "./job";
 import { type JobType, readRange, toFilter, toTypes } from "./job-lists";
 import type { RepeatOptions } from "./job-options";
 import { type JobsOptions, readName, readOptions, toRequest, toSpec } from "./job-options";
-import { NextRun, removeOutdatedRun } from "./next-runs";
+import { NextRun, removeDueRun, removeOutdatedRun } from "./next-runs";
 import { toPrometheusText } from "./prometheus";
+import { defineRedisMembers } from "./redis";
 import { type RepeatableJob, toRepeatableJob, toRepeatKey, toRepeatSchedule } from "./repeatables";
 import * as schedulers from "./schedulers";
 
@@ -426,10 +427,13 @@ export class Queue<
     );
   }
 
+  /** Removes a scheduler, along with its run that is due but has not started. */
   async removeJobScheduler(id: string): Promise<boolean> {
-    const name = (await this.#findOwnScheduler(id))?.name;
-    if (name) await this[internal.connection].call("DeleteScheduler", { name, allowMissing: true });
-    return name !== undefined;
+    const scheduler = await this.#findOwnScheduler(id);
+    if (!scheduler) return false;
+    await this[internal.connection].call("DeleteScheduler", { name: scheduler.name, allowMissing: true });
+    await removeDueRun(this[internal.connection], scheduler);
+    return true;
   }
 
   /** Lists the schedulers in BullMQ 5's format, whichever method created them. */
@@ -475,7 +479,7 @@ export class Queue<
     const job = toSpec(this[internal.queueName], jobName, data, options, { repeat, repeatJobKey: id });
     const name = schedulers.toSchedulerName(this[internal.queueName], id);
     const existing = await this[internal.findScheduler](name);
-    const { schedule, runsNow } = schedulers.toUpdatedSchedule(repeat, existing);
+    const { schedule, runsNow } = schedulers.toUpdatedSchedule(id, repeat, existing);
     const concurrencyPolicy = POLICIES[repeat.concurrencyPolicy ?? "coalesce"];
     const { scheduler } = await this[internal.storeScheduler](name, { schedule, job, concurrencyPolicy });
     const wasRemoved = existing && (await removeOutdatedRun(this[internal.connection], existing, job));
@@ -540,3 +544,4 @@ export interface Queue<DataOrJob, DefaultResult, DefaultName extends string, Dat
   extends LayerQueueAliases {}
 // biome-ignore-end lint/correctness/noUnusedVariables: See above.
 defineAliases(Queue.prototype, LAYER_QUEUE_ALIASES);
+defineRedisMembers(Queue.prototype);

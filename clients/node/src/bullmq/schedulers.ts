@@ -5,6 +5,7 @@ import { toTimestamp } from "../producer/job-options";
 import * as client from "../producer/schedulers";
 import { hasNextRun } from "../queues/schedulers";
 import { escapeName, type QueueName } from "./client";
+import { toCron, toTimeZone } from "./cron";
 import { toCount, toNumber } from "./input";
 import { type JobsOptions, type RepeatOptions, readName, readOptions } from "./job-options";
 
@@ -30,10 +31,13 @@ export function toSchedulerName(queue: QueueName, id: string): string {
 export function normalize(repeat: RepeatOptions): RepeatOptions {
   const { immediately, startDate, endDate, cron, utc, key, jobId, count, prevMillis, ...given } = repeat;
   const [pattern, every] = [repeat.pattern || cron, toCount(repeat.every || undefined, 0, Number.MAX_SAFE_INTEGER)];
+  const offset = toNumber(given.offset ?? undefined);
   const others = {
     ...given,
     ...{ pattern: undefined, every: undefined, tz: given.tz || (utc ? "UTC" : undefined) },
-    ...{ limit: toCount(given.limit ?? undefined, 0), offset: toNumber(given.offset ?? undefined) },
+    limit: toCount(given.limit ?? undefined, 0),
+    // BullMQ ignores a negative offset.
+    offset: Number(offset) < 0 ? undefined : offset,
   };
   if (pattern && every) throw new TypeError("Both .pattern and .every options are defined for this repeatable job");
   if (!pattern && !every)
@@ -52,12 +56,22 @@ export function readRepeat({ spec }: api.Scheduler): RepeatOptions | undefined {
   return spec?.job ? readOptions(spec.job).repeat : undefined;
 }
 
+function runsAtOnce({ every, offset, startDate, immediately }: RepeatOptions, now: number): boolean {
+  if (!every) return Boolean(immediately);
+  const start = toTimestamp(startDate);
+  return start ? start <= now : !offset;
+}
+
 /** Converts a new schedule. If `runsNow` is set, the caller triggers the first run, and the schedule covers the rest. */
-export function toSchedule(repeat: RepeatOptions, now: number): { schedule: Init<api.Schedule>; runsNow: boolean } {
+export function toSchedule(
+  id: string,
+  repeat: RepeatOptions,
+  now: number,
+): { schedule: Init<api.Schedule>; runsNow: boolean } {
   const { immediately, key, jobId, ...options } = repeat;
   const { every, offset, limit, tz } = options;
   const start = toTimestamp(options.startDate);
-  const runsNow = every ? (start ? start <= now : !offset) : Boolean(immediately);
+  const runsNow = runsAtOnce(repeat, now);
   const schedule = client.toSchedule(options);
   if (every) {
     // Intervals count from the first run.
@@ -67,7 +81,8 @@ export function toSchedule(repeat: RepeatOptions, now: number): { schedule: Init
     if (runsNow) schedule.startAtMs = now + Math.floor(every / 2);
   } else {
     schedule.offsetMs = undefined;
-    schedule.timeZone = tz ?? Intl.DateTimeFormat().resolvedOptions().timeZone;
+    schedule.cron = toCron(options.pattern as string, id);
+    schedule.timeZone = tz ? toTimeZone(tz) : Intl.DateTimeFormat().resolvedOptions().timeZone;
   }
   if (runsNow && limit === 1) return { schedule: { cron: "@manual" }, runsNow };
   return { schedule: runsNow && limit ? { ...schedule, limit: limit - 1 } : schedule, runsNow };
@@ -75,16 +90,27 @@ export function toSchedule(repeat: RepeatOptions, now: number): { schedule: Init
 
 /** Like `toSchedule`, but applications upsert on every start, which must neither move the schedule nor add a run. */
 export function toUpdatedSchedule(
+  id: string,
   repeat: RepeatOptions,
   existing: api.Scheduler | undefined,
 ): ReturnType<typeof toSchedule> {
-  const previous = existing && readRepeat(existing);
   const current = existing?.spec?.schedule;
-  if (current && isDeepStrictEqual(previous, repeat)) return { schedule: current, runsNow: false };
-  const { schedule, runsNow } = toSchedule(repeat, Date.now());
-  if (!runsNow || !repeat.every || current?.everyMs !== repeat.every) return { schedule, runsNow };
-  const { offsetMs, startAtMs } = current;
-  return { schedule: schedule.everyMs ? { ...schedule, offsetMs, startAtMs } : schedule, runsNow: false };
+  if (!current) return toSchedule(id, repeat, Date.now());
+  if (isDeepStrictEqual(readRepeat(existing), repeat)) return { schedule: current, runsNow: false };
+  if (!repeat.every || current.everyMs !== repeat.every) return toSchedule(id, repeat, Date.now());
+  // As in BullMQ, only a new interval moves the runs. A `startDate` that comes from the clock differs at every start.
+  const limit = repeat.limit && repeat.limit - Number(hadTriggeredRun(existing));
+  if (limit === 0) return { schedule: { cron: "@manual" }, runsNow: false };
+  return { schedule: { ...current, endAtMs: toTimestamp(repeat.endDate), limit }, runsNow: false };
+}
+
+/** Returns whether the first run was triggered, in which case the broker does not count it. */
+function hadTriggeredRun(scheduler: api.Scheduler): boolean {
+  const { everyMs, offsetMs, startAtMs } = scheduler.spec?.schedule ?? {};
+  // The stored options of an interval can be later ones. Its schedule then starts between two ticks.
+  if (everyMs) return Boolean(startAtMs) && Number(startAtMs) % everyMs !== offsetMs;
+  const repeat = readRepeat(scheduler);
+  return repeat !== undefined && runsAtOnce(repeat, scheduler.createdAtMs);
 }
 
 /** Returns whether an upsert leaves the times of the runs unchanged. */
@@ -95,8 +121,7 @@ export function hasSameTiming(repeat: RepeatOptions, existing: api.Scheduler): b
 
 /** Returns the number of runs so far, including a first run that was triggered. */
 export function countRuns(scheduler: api.Scheduler): number {
-  const repeat = readRepeat(scheduler);
-  return scheduler.runCount + (repeat && toSchedule(repeat, scheduler.createdAtMs).runsNow ? 1 : 0);
+  return scheduler.runCount + Number(hadTriggeredRun(scheduler));
 }
 
 export function fromScheduler(scheduler: api.Scheduler): JobSchedulerJson {

@@ -21,6 +21,7 @@ import { RateLimitError, UnrecoverableError } from "./errors";
 import { openShape, toCount, toNumber } from "./input";
 import { Job, WORKER_NAME_SEPARATOR } from "./job";
 import { type KeepJobs, toRetention } from "./job-options";
+import { defineRedisMembers } from "./redis";
 import { Sandbox, type SandboxedOptions } from "./sandbox";
 import { countRuns } from "./schedulers";
 
@@ -116,7 +117,9 @@ function normalize(options: WorkerOptions): WorkerOptions {
   const { concurrency, limiter, lockDuration, maxStalledCount, stalledInterval, drainDelay } = options;
   const converted = {
     concurrency: Number(concurrency) >= 1 ? toCount(Math.floor(Number(concurrency)), 1, MAX_CONCURRENCY) : concurrency,
-    limiter: limiter ? { ...limiter, max: toCount(limiter.max, 0), duration: toCount(limiter.duration, 0) } : undefined,
+    limiter: limiter
+      ? { ...limiter, max: toCount(limiter.max, 0), duration: toCount(limiter.duration, 0, Infinity) }
+      : undefined,
     lockDuration: toNumber(lockDuration),
     maxStalledCount: toNumber(maxStalledCount),
     stalledInterval: toNumber(stalledInterval),
@@ -285,3 +288,4 @@ export class Worker<
 }
 
 defineAliases(Worker.prototype, ["queueName"]);
+defineRedisMembers(Worker.prototype);

@@ -5,19 +5,23 @@ import type { Untyped } from "./payloads";
 
 const KEYS = { ...internal };
 
-/** Makes each name return the internal member that has the same name, until a subclass defines or assigns its own. */
+/** Defines a computed member that a subclass can replace with a method, a field or an assignment. */
+export function defineReplaceable(target: object, name: string, read: (instance: Untyped) => unknown): void {
+  Object.defineProperty(target, name, {
+    configurable: true,
+    get() {
+      return read(this);
+    },
+    set(value) {
+      Object.defineProperty(this, name, { value, configurable: true, enumerable: true, writable: true });
+    },
+  });
+}
+
+/** Makes each name return the internal member that has the same name. */
 export function defineAliases(target: object, names: readonly (keyof typeof internal)[]): void {
   for (const name of names) {
-    const key = KEYS[name];
-    Object.defineProperty(target, name, {
-      configurable: true,
-      get() {
-        return this[key];
-      },
-      set(value) {
-        Object.defineProperty(this, name, { value, configurable: true, enumerable: true, writable: true });
-      },
-    });
+    defineReplaceable(target, name, (instance) => instance[KEYS[name]]);
   }
 }
 

@@ -47,6 +47,7 @@ export const owner = Symbol("owner");
 export const brokerId = Symbol("brokerId");
 export const attempt = Symbol("attempt");
 export const keepsOutcomeForParent = Symbol("keepsOutcomeForParent");
+export const keepsEveryProgress = Symbol("keepsEveryProgress");
 export const keepLogLines = Symbol("keepLogLines");
 export const reporter = Symbol("reporter");
 export const read = Symbol("read");

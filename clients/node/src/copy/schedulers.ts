@@ -75,7 +75,7 @@ function convert({ target }: Copy, { key, repeat, next, count }: Stored, upcomin
   const { limit } = repeat;
   // If the upcoming run is overdue, it is triggered separately.
   const remaining = limit && limit - count + (next > Date.now() ? 1 : 0);
-  const { schedule } = toSchedule({ ...repeat, startDate: next }, 0);
+  const { schedule } = toSchedule(key, { ...repeat, startDate: next }, 0);
   return {
     schedule: limit && !remaining ? { cron: "@manual" } : { ...schedule, limit: remaining },
     job: toSpec(target, upcoming.name, upcoming.data, toOptions(upcoming.opts), { repeat, repeatJobKey: key }),

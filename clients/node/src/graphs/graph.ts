@@ -3,7 +3,7 @@ import type { Init } from "../common/payloads";
 import { anyObject, anything, array, boolean, check, integer, oneOf, shape, text, textMap } from "../common/validation";
 import * as api from "../generated/api";
 import { checkJobOptions, type JobsOptions, type Spec, toFailurePolicy, toSpec } from "../producer/job-options";
-import { Condition, encodeWithReferences, item, Reference } from "./references";
+import { Condition, encodeWithReferences, item, Reference, rejectUnknownProperties } from "./references";
 
 /** A step of a `Graph`. */
 export class Step {
@@ -35,6 +35,12 @@ export class Step {
     throw new TypeError(`step ${this.name} is not a value. Pass step.result, or list the step in dependsOn`);
   }
 }
+
+rejectUnknownProperties(
+  Step.prototype,
+  (step, name) =>
+    `step ${step.name} has no property ${name}. For a field of its result, use step.result.at("${name}").`,
+);
 
 export interface StepConditions {
   /** The steps that must finish first, in addition to those whose results the step uses. */
@@ -111,6 +117,7 @@ const CONDITIONS = {
   when: check(
     "a condition, such as step.result.isIn(true), or a non-empty { all: [...] } or { any: [...] }",
     (value) => {
+      if (value instanceof Reference || value instanceof Step) return false;
       const fields = Object(value);
       const list = fields.all ?? fields.any;
       const isList = Array.isArray(list) && list.length > 0 && Object.keys(fields).length === 1;

@@ -27,17 +27,43 @@ export class Condition {
 
 const checkLimit = check("a number or a reference", (value) => Number.isFinite(value) || value instanceof Reference);
 let encodingStep = false;
+/** @internal The key of a reference's name, which must not look like a field of its value. */
+export const PATH = Symbol("path");
+/** The properties that promises, `util.inspect` and test frameworks look for on any object. */
+const PROBED_PROPERTY = /^(?:then|href|asymmetricMatch|nodeType|\$\$.*|@@.*)$/;
+
+/** @internal Makes an unknown property throw. As undefined, it would silently omit an option such as `when`. */
+export function rejectUnknownProperties<T>(prototype: T, explain: (instance: T, name: string) => string): void {
+  const get = (target: object, name: string | symbol, instance: T) => {
+    if (typeof name === "symbol" || name in target || PROBED_PROPERTY.test(name)) {
+      return Reflect.get(target, name, instance);
+    }
+    throw new TypeError(explain(instance, name));
+  };
+  Object.setPrototypeOf(prototype, new Proxy({}, { get }));
+}
 
 /** A value that the broker fills in before a step starts, such as the result of an earlier step. */
 export class Reference {
   /** @internal */
-  constructor(readonly path: string) {}
+  readonly [PATH]: string;
+
+  /** @internal */
+  constructor(path: string) {
+    this[PATH] = path;
+  }
+
+  /** @deprecated This is the reference's own name. For a field called "path", use `at("path")`. */
+  get path(): string {
+    process.emitWarning(`${this[PATH]}: .path is not a field of the value. Use .at("path").`, "AnvilMQWarning");
+    return this[PATH];
+  }
 
   /** Makes a step's result or the item optional. It is null if the step did not complete or a field is missing. */
   orNull(): Reference {
-    const root = /^(?:steps\.[^.]+\.result|item)(?=\??(?:\.|$))/.exec(this.path)?.[0];
-    if (!root) throw new TypeError(`${this.path} always has a value. Only a result or the item can be optional.`);
-    return new Reference(`${root}?${this.path.slice(root.length).replace(/^\?/, "")}`);
+    const root = /^(?:steps\.[^.]+\.result|item)(?=\??(?:\.|$))/.exec(this[PATH])?.[0];
+    if (!root) throw new TypeError(`${this[PATH]} always has a value. Only a result or the item can be optional.`);
+    return new Reference(`${root}?${this[PATH].slice(root.length).replace(/^\?/, "")}`);
   }
 
   /** Refers to a field or an array element, as in `listing.result.at("files", 0)`. */
@@ -47,7 +73,7 @@ export class Reference {
       if (!isIndex && !(typeof field === "string" && /^[^.()"\\\p{Cc}]+$/u.test(field)))
         throw new TypeError(`field: must be an index from 0, or a name without . ( ) " or \\, got ${String(field)}`);
     }
-    return new Reference([this.path, ...fields].join("."));
+    return new Reference([this[PATH], ...fields].join("."));
   }
 
   /** Returns a condition that runs a step only if the value equals one of the options. */
@@ -79,9 +105,14 @@ export class Reference {
 
   /** @internal */
   [Symbol.toPrimitive](): never {
-    throw new TypeError(`${this.path} has no value until the flow runs. Pass it as a whole value in a step's data.`);
+    throw new TypeError(`${this[PATH]} has no value until the flow runs. Pass it as a whole value in a step's data.`);
   }
 }
+
+rejectUnknownProperties(Reference.prototype, (reference, name) => {
+  const field = /^\d+$/.test(name) ? name : JSON.stringify(name);
+  return `${reference[PATH]} has no value until the flow runs. Use .at(${field}) to refer to a part of it.`;
+});
 
 /** In the data of a step with `forEach`, the current item. */
 export const item = new Reference("item");
@@ -117,7 +148,7 @@ export function encodeWithReferences(value: unknown, path: string): Buffer {
   encodingStep = true;
   try {
     return encodePayload(value, path, (_, part) => {
-      if (part instanceof Reference) return `$(${part.path})`;
+      if (part instanceof Reference) return `$(${part[PATH]})`;
       return typeof part === "string" ? part.replaceAll("$(", () => "$$(") : part;
     });
   } finally {

@@ -2,7 +2,7 @@ import { type Init, toJson } from "../common/payloads";
 import { anyObject, check, integer, oneOf, shape, text } from "../common/validation";
 import * as api from "../generated/api";
 import type { GraphMessage } from "./graph";
-import { Reference } from "./references";
+import { PATH, Reference } from "./references";
 
 export interface TemplateOptions {
   /**
@@ -71,7 +71,7 @@ export function toTemplate(name: string, graph: GraphMessage, options: TemplateO
 }
 
 function toConcurrency({ limit, key, name, timeout }: TemplateConcurrency): Init<api.TemplateConcurrency> {
-  return { limit, key: key && `$(${key.path})`, name, timeoutMs: timeout };
+  return { limit, key: key && `$(${key[PATH]})`, name, timeoutMs: timeout };
 }
 
 /** Escapes the fields in which only a template has placeholders. Payloads are already escaped. */

@@ -154,9 +154,9 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     return (await this.getState()) === "failed";
   }
 
-  /** Resolves once the broker has stored the value. Calls that are not awaited are merged, keeping the latest. */
+  /** Resolves once the broker has stored the value. Except in the BullMQ layer, concurrent calls store only the latest. */
   async updateProgress(progress: Progress): Promise<void> {
-    const stored = this[internal.reporter].progress(toJson(progress, "progress"));
+    const stored = this[internal.reporter].progress(toJson(progress, "progress"), this[internal.keepsEveryProgress]);
     this.progress = progress;
     await stored;
     notify(this.#owner, "progress", this, progress);
@@ -444,6 +444,10 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   }
 
   protected get [internal.keepsOutcomeForParent](): boolean {
+    return false;
+  }
+
+  protected get [internal.keepsEveryProgress](): boolean {
     return false;
   }
 

@@ -9,12 +9,27 @@ import { chunks } from "../transport/batches";
 import type { Connection } from "../transport/connection";
 
 const MAX_PROGRESS_BYTES = 64 << 10;
+/** Limits on the progress values of one job that wait to be sent. */
+const MAX_QUEUED_VALUES = 1000;
+const MAX_QUEUED_BYTES = 4 << 20;
 const MAX_LINE_LENGTH = 4 << 10;
 const MAX_LINES_PER_REQUEST = 100;
 export const MAX_STORED_LINES = 1000;
 
+let hasWarnedOfMerging = false;
+
+function warnOfMerging(jobId: string): void {
+  if (hasWarnedOfMerging) return;
+  hasWarnedOfMerging = true;
+  process.emitWarning(
+    `Job ${jobId} reports progress faster than it can be stored, so some values are skipped. Await updateProgress to keep all of them.`,
+    "AnvilMQWarning",
+  );
+}
+
 class Batch {
-  progressJson: string | undefined;
+  readonly progressValues: string[] = [];
+  progressBytes = 0;
   readonly lines: Init<JobLogLine>[] = [];
   /** Number of lines that were logged, including those that newer ones have displaced. */
   logged = 0;
@@ -35,10 +50,16 @@ export class Reporter {
     private readonly keepLines: number | undefined,
   ) {}
 
-  async progress(json: string): Promise<void> {
-    if (Buffer.byteLength(json) > MAX_PROGRESS_BYTES) throw new RangeError("progress: must be at most 64 KiB of JSON");
+  /** @param keepsEarlier Also store the values that are still waiting to be sent, so that each has its own event. */
+  async progress(json: string, keepsEarlier = false): Promise<void> {
+    const bytes = Buffer.byteLength(json);
+    if (bytes > MAX_PROGRESS_BYTES) throw new RangeError("progress: must be at most 64 KiB of JSON");
     const batch = this.#batch();
-    batch.progressJson = json;
+    const isFull = batch.progressValues.length >= MAX_QUEUED_VALUES || batch.progressBytes >= MAX_QUEUED_BYTES;
+    if (keepsEarlier && isFull) warnOfMerging(this.jobId);
+    if (!keepsEarlier || isFull) batch.progressValues.pop();
+    batch.progressValues.push(json);
+    batch.progressBytes += bytes;
     await batch.stored.promise;
   }
 
@@ -79,7 +100,7 @@ export class Reporter {
     this.pending = undefined;
   }
 
-  async #send({ progressJson, lines }: Batch): Promise<number> {
+  async #send({ progressValues, lines }: Batch): Promise<number> {
     const { connection, jobId, attempt, keepLines } = this;
     // An interrupted attempt keeps using its token, so that it cannot overwrite the progress of its successor.
     const hasLease = attempt && (!attempt.settlement || attempt.interruption);
@@ -94,8 +115,11 @@ export class Reporter {
         (await stream?.report({ logs })) ??
         (await this.#persist(() => connection.call("AppendJobLogs", logs))).lineCount;
     }
-    const progress = { ...target, progressJson };
-    if (progressJson && (await stream?.report({ progress })) === undefined) {
+    const reports = progressValues.map((progressJson) => ({ ...target, progressJson }));
+    // The stream keeps their order. Resending every value after a failed one keeps the latest value last.
+    const responses = await Promise.all(reports.map((progress) => stream?.report({ progress })));
+    const firstFailure = responses.indexOf(undefined);
+    for (const progress of firstFailure < 0 ? [] : reports.slice(firstFailure)) {
       await this.#persist(() => connection.call("ReportProgress", progress));
     }
     return count;

@@ -84,7 +84,7 @@ test("a jobId is held for exactly as long as its job exists", async (t) => {
     [runs, await queue.getJob("scan"), await queue.getJob("missing")],
     [[1, 4, 5], undefined, undefined],
   );
-  for (const jobId of ["0", "12", "a:b"]) await assert.rejects(queue.add("job", {}, { jobId }), /Id cannot/);
+  for (const jobId of ["0", "12"]) await assert.rejects(queue.add("job", {}, { jobId }), /Id cannot/);
 });
 
 test("jobs are counted and listed by state", async (t) => {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { eventually, HOUR, isBullmq5, names, record, setup, succeed } from "./support";
+import { eventually, gate, HOUR, isBullmq5, names, record, setup, succeed } from "./support";
 
 const YEARLY = "0 0 1 1 *";
 
@@ -145,4 +145,54 @@ test("the options of a run can be passed back to an upsert", async (t) => {
   const repeat = { pattern: YEARLY, key: "copy", jobId: "copy", prevMillis: 1 };
   await queue.upsertJobScheduler("copy", repeat);
   assert.equal((await queue.getJobScheduler("copy"))?.pattern, YEARLY);
+});
+
+test("an upsert with the same interval keeps the next run, whatever its startDate", async (t) => {
+  const { queue } = setup(t);
+  const startDate = Date.now() + HOUR;
+  await queue.upsertJobScheduler("sync", { every: HOUR, startDate });
+  await queue.upsertJobScheduler("sync", { every: HOUR, startDate: startDate + 1000 });
+  await queue.upsertJobScheduler("sync", { every: HOUR, offset: 5 });
+  await queue.upsertJobScheduler("sync", { every: HOUR });
+  const scheduler = await queue.getJobScheduler("sync");
+  assert.deepEqual([scheduler?.next, scheduler?.iterationCount, await queue.getWaitingCount()], [startDate, 1, 0]);
+});
+
+test("removing a scheduler removes its due run, but not a run that the upsert added", async (t) => {
+  const { queue, work } = setup(t);
+  const busy = gate();
+  await queue.add("long", {});
+  const runs = record(
+    work(() => busy.opened),
+    "active",
+    (job) => job.name,
+  );
+  await eventually(() => runs, ["long"]);
+  await queue.upsertJobScheduler("at once", { every: HOUR });
+  const due = await queue.upsertJobScheduler("due", { pattern: "* * * * * *" });
+  await sleep(due.delay + 1100);
+  await queue.removeJobScheduler("at once");
+  await queue.removeJobScheduler("due");
+  busy.open();
+  await eventually(() => queue.getJobCountByTypes("waiting", "delayed", "active"), 0);
+  assert.deepEqual(runs, ["long", "at once"]);
+});
+
+test("time zones in any case, offsets and macros give the same times", async (t) => {
+  const { queue } = setup(t);
+  // This is a Saturday.
+  const startDate = Date.UTC(2095, 0, 1, 12);
+  const cases: [repeat: object, next: string][] = [
+    [{ pattern: "0 3 * * *", tz: "utc" }, "2095-01-02T03:00"],
+    [{ pattern: "0 3 * * *", tz: "europe/berlin" }, "2095-01-02T02:00"],
+    [{ pattern: "0 3 * * *", tz: "asia/kolkata" }, "2095-01-01T21:30"],
+    [{ pattern: "0 3 * * *", tz: "UTC-5" }, "2095-01-02T08:00"],
+    [{ pattern: "0 3 * * THU", tz: "UTC", offset: -1 }, "2095-01-06T03:00"],
+    [{ pattern: "@weekdays", tz: "UTC" }, "2095-01-03T00:00"],
+    [{ pattern: "@weekends", tz: "UTC" }, "2095-01-02T00:00"],
+  ];
+  for (const [index, [repeat, next]] of cases.entries()) {
+    await queue.upsertJobScheduler(`s${index}`, { ...repeat, startDate });
+    assert.deepEqual([repeat, (await queue.getJobScheduler(`s${index}`))?.next], [repeat, Date.parse(`${next}Z`)]);
+  }
 });

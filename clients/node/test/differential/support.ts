@@ -11,6 +11,8 @@ export interface Side {
   bullmq: typeof Bull;
   queue(name: string): Bull.Queue;
   worker(name: string, processor?: Bull.Processor | string | null, options?: Partial<Bull.WorkerOptions>): Bull.Worker;
+  /** Emits the queue's events from its first one. */
+  events(name: string): Bull.QueueEvents;
   flows: Bull.FlowProducer;
 }
 
@@ -35,6 +37,7 @@ export function sides(t: TestContext): [real: Side, layer: Side] {
       bullmq,
       queue: (name) => track(new bullmq.Queue(name, { connection })),
       worker: (name, processor, options) => track(new bullmq.Worker(name, processor, { ...options, connection })),
+      events: (name) => track(new bullmq.QueueEvents(name, { connection, lastEventId: "0-0" })),
       flows: track(new bullmq.FlowProducer({ connection })),
     };
   };
