@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import structlog
 from google.protobuf.message import Message
 
-from anvilmq_broker.domain import errors
+from anvilmq_broker.domain import errors, ids
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.gateway import status
 from anvilmq_broker.gateway.auth import access
 from anvilmq_broker.gateway.auth.tokens import Caller
@@ -44,6 +45,20 @@ _EXPANDED: Final = frozenset({"filter", "config", "key", "rate_limit"})
 _OMITTED: Final = "[omitted]"
 _MAX_TEXT: Final = 256
 _MAX_ITEMS: Final = 20
+MAX_FLOWS: Final = 250
+"""This keeps a line well below the 16 KiB at which container runtimes split it."""
+_CHANGE_FLAGS: Final = {
+    "DeleteFlowTemplate": "deleted",
+    "DeleteReceipt": "deleted",
+    "DeleteScheduler": "deleted",
+    "ReleaseDeduplication": "released",
+    "ReleaseDefinition": "released",
+    "ReleaseReceipt": "released",
+    "ResetQueue": "changed",
+    "SignalJob": "approval",
+}
+"""The field of each response that is false if the call did nothing worth logging."""
+_UPSERTS: Final = ("ApplyQueue", "UpsertFlowTemplate", "UpsertScheduler")
 _UNCHANGED: Final = (types_pb2.UPSERT_OUTCOME_UNCHANGED, types_pb2.UPSERT_OUTCOME_STALE_GENERATION)
 _DENIED: Final = (errors.PERMISSION_DENIED, errors.UNAUTHENTICATED)
 
@@ -62,8 +77,9 @@ class Audit:
         caller: Caller | None,
         request: Any,
         result: Message | BaseException,
+        flows: Sequence[JobRef] = (),
     ) -> None:
-        """Log a call. `caller` and `request` are None if the call failed before they were known."""
+        """Log a call that acted on these flows. `caller` and `request` are None if it failed before they were known."""
         name, token = method.label.partition("/")[2], caller.token_name if caller else ""
         outcome = _outcome(result)
         code = errors.CODES.get(outcome)
@@ -76,9 +92,11 @@ class Audit:
         if (is_routine or is_refused) and not self._admit(token, is_refused=is_refused):
             return
         fields = {"token": token, "method": method.label, "target": _describe(request), "outcome": outcome}
-        if user := metadata.get("anvilmq-user"):
-            fields["unverified_user"] = user[:_MAX_TEXT]
-        log.info("audit", **fields, **(_results(result) if isinstance(result, Message) else {"count": 0}))
+        if user := user_of(metadata):
+            fields["unverified_user"] = user
+        results = _results(result) if isinstance(result, Message) else {"count": 0}
+        is_bulk = hasattr(request, "page_token")
+        log.info("audit", **fields, **(results | _flow_fields(flows, is_bulk=is_bulk)))
 
     def flush(self) -> None:
         """Report the lines that were omitted, and start a new window."""
@@ -102,21 +120,44 @@ def _outcome(result: Message | BaseException) -> str:
     return "OK" if isinstance(result, Message) else "UNKNOWN"
 
 
+def user_of(metadata: Mapping[str, str]) -> str:
+    """Return the person that a client says it acts for."""
+    return metadata.get("anvilmq-user", "")[:_MAX_TEXT]
+
+
+def is_exempt_request(request: Any) -> bool:
+    """Return whether a call is a preview, or comes from a worker."""
+    return bool(getattr(request, "dry_run", False) or getattr(request, "lease_token", ""))
+
+
 def _is_exempt(name: str, request: Any, result: Any) -> bool:
-    """Return whether a call is a preview, comes from a worker, left a definition unchanged, or is an ordinary signal."""
-    if getattr(request, "dry_run", False) or getattr(request, "lease_token", ""):
+    """Return whether a call is exempt, left a definition unchanged, or is an ordinary signal."""
+    if is_exempt_request(request):
         return True
     if not isinstance(result, Message):
         return name == "SignalJob" and _outcome(result) != "UNKNOWN"
-    flags = (getattr(result, flag, True) for flag in ("approval", "changed", "deleted", "released"))
-    return getattr(result, "outcome", None) in _UNCHANGED or not all(flags)
+    if name in _UPSERTS:
+        return result.outcome in _UNCHANGED  # type: ignore[attr-defined]
+    return name in _CHANGE_FLAGS and not getattr(result, _CHANGE_FLAGS[name])
+
+
+def _flow_fields(flows: Sequence[JobRef], *, is_bulk: bool) -> dict[str, Any]:
+    """Name the flows of a call, so that a search for a run's ID finds the actions on its steps."""
+    flow_ids = [ids.encode(flow.created_ms, flow.number) for flow in dict.fromkeys(flows)]
+    if not flow_ids:
+        return {}
+    if not is_bulk:
+        return {"flow_id": flow_ids[-1]}
+    if len(flow_ids) <= MAX_FLOWS:
+        return {"flow_ids": flow_ids}
+    return {"flow_ids": flow_ids[:MAX_FLOWS], "flow_ids_omitted": len(flow_ids) - MAX_FLOWS}
 
 
 def _results(response: Message) -> dict[str, Any]:
     values = {field.name: getattr(response, field.name) for field in response.DESCRIPTOR.fields}
     counts = [value for name, value in values.items() if name.endswith("_count") and name != "skipped_count"]
-    ids = {name: values[name] for name in ("job_id", "flow_id") if values.get(name)}
-    return {"count": sum(counts) if counts else int(not values.get("existing")), **ids}
+    named = {name: values[name] for name in ("job_id", "flow_id") if values.get(name)}
+    return {"count": sum(counts) if counts else int(not values.get("existing")), **named}
 
 
 def _describe(message: Message | None) -> dict[str, Any]:

@@ -15,6 +15,7 @@ from anvilmq_broker.domain import costs
 from anvilmq_broker.domain.commands import Command, Query
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.workers import DrainWorker
 from anvilmq_broker.gateway.auth.tokens import Authenticator, Caller
 from anvilmq_broker.gateway.errors import Rejected, draining, not_ready, token_invalid
@@ -217,9 +218,11 @@ class Call:
         scopes: The scopes that can authorize this call.
         deadline_ms: Deadline on the monotonic clock, or None if there is none.
         source: The client connection, or an empty string for an in-process call.
+        user: The person that the client says it acts for. It is not verified.
+        audited_flows: The flows that the call acts on, or None if the audit log does not need them.
     """
 
-    __slots__ = ("_authenticator", "caller", "deadline_ms", "scopes", "source")
+    __slots__ = ("_authenticator", "audited_flows", "caller", "deadline_ms", "scopes", "source", "user")
 
     def __init__(
         self,
@@ -234,6 +237,8 @@ class Call:
         self.scopes = scopes
         self.deadline_ms = deadline_ms
         self.source = source
+        self.user = ""
+        self.audited_flows: list[JobRef] | None = None
 
     @property
     def allowed(self) -> list[str] | None:

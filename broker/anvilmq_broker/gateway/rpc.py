@@ -13,6 +13,7 @@ from typing import Any, Final
 import structlog
 from google.protobuf.message import DecodeError, Message
 
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.gateway import audit, status, validate
 from anvilmq_broker.gateway.auth import access, disclosure
 from anvilmq_broker.gateway.auth.tokens import Authenticator, Caller
@@ -211,6 +212,7 @@ class Gateway:
         deadline_ms = None if timeout_s is None else started_ms + timeout_s * 1_000
         with self._instrumented(method, started_ms):
             caller = request = size = None
+            flows: list[JobRef] = []
             try:
                 caller = self._admit(metadata)
                 if not isinstance(data, bytes):
@@ -225,16 +227,19 @@ class Gateway:
                 if path not in _CHECKED_BY_ITEM:
                     validate.message(request)
                 call = Call(caller, access.scopes_of(rule, request), deadline_ms, source, self._authenticator)
+                call.user = audit.user_of(metadata)
+                if path in self._audited and not audit.is_exempt_request(request):
+                    call.audited_flows = flows
                 response = await self._handle(HANDLERS[path], call, request)
             except BaseException as error:
                 if path in self._audited:
-                    self._audit.record(method, metadata, caller, request, error)
+                    self._audit.record(method, metadata, caller, request, error, flows)
                 raise
             finally:
                 if size is not None:
                     self._budget.release(method, size, source)
             if path in self._audited:
-                self._audit.record(method, metadata, caller, request, response)
+                self._audit.record(method, metadata, caller, request, response, flows)
             return response.SerializeToString()
 
     async def stream(self, path: str, wire: Wire, metadata: Mapping[str, str], source: str = "") -> None:

@@ -7,7 +7,6 @@ deterministic, because the caller supplies the time and the random source.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, Protocol, TypeVar
 
@@ -197,11 +196,12 @@ class OverCount(msgspec.Struct, frozen=True):
 
 
 class Administered(msgspec.Struct, frozen=True):
-    """Counts the jobs that an administrative request changed, for metrics."""
+    """Counts the jobs that an administrative request changed, for metrics. `flows` is for the audit log."""
 
     queue: str
     action: str
     count: int
+    flows: tuple[JobRef, ...] = ()
 
 
 class TemplateRunEnded(msgspec.Struct, frozen=True):
@@ -306,7 +306,15 @@ Effect = (
 
 def administered(action: str, jobs: Sequence[Job]) -> list[Effect]:
     """Return the effects that count an administrative action on these jobs."""
-    return [Administered(queue, str(action), count) for queue, count in Counter(job.queue for job in jobs).items()]
+    by_queue: dict[str, list[Job]] = {}
+    for job in jobs:
+        by_queue.setdefault(job.queue, []).append(job)
+    return [Administered(queue, str(action), len(own), flows_of(own)) for queue, own in by_queue.items()]
+
+
+def flows_of(jobs: Sequence[Job]) -> tuple[JobRef, ...]:
+    """Return the distinct flows that these jobs belong to."""
+    return tuple(dict.fromkeys(job.flow for job in jobs if job.flow is not None))
 
 
 def ticks_of(definition: Scheduler) -> Ticks:

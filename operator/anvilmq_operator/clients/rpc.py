@@ -20,6 +20,8 @@ from anvilmq.tooling.paging import all_pages
 from anvilmq_operator.telemetry import Telemetry
 from anvilmq_proto.v1 import flow_template_service_pb2, system_service_pb2
 
+AUDIT_USER: Final = "anvilmq-operator"
+"""The operator's name in a broker's audit log. People can sign in with the token that it uses."""
 DEADLINE_S: Final = 5.0
 PAGE: Final = 1_000
 T = TypeVar("T")
@@ -149,6 +151,7 @@ class GrpcConnect:
                 address=endpoint.address,
                 tls=endpoint.tls,
                 token=endpoint.token,
+                user=AUDIT_USER,
                 tls_server_name=endpoint.server_name,
                 ca_file=self._ca_file(endpoint.ca) if endpoint.ca else None,
             )

@@ -134,3 +134,81 @@ async def test_client_that_disconnects_before_the_response_is_still_logged(harne
 def test_step_that_is_marked_as_done_is_logged_without_its_result():
     request = RetryFlowRequest(flow_id="F", done_step="load", done_result_json='"secret"')
     assert audit._describe(request) == {"flow_id": "F", "done_step": "load", "done_result_json": "[omitted]"}
+
+
+async def start_run(harness):
+    """Start a run, and return its ID and the IDs of its steps by name."""
+    await harness.call("UpsertFlowTemplate", template=TEMPLATE, metadata=SRE)
+    flow_id = (await harness.call("RunFlowTemplate", template="release", metadata=SRE)).flow_id
+    tree = (await harness.call("GetFlow", job_id=flow_id, metadata=SRE)).root
+    return flow_id, {child.job.node_key: child.job.job_id for child in tree.children}
+
+
+async def fail_step(harness):
+    claimed = await harness.call("ClaimJobs", worker={"worker_id": "w"}, queues=["q"], max_jobs=1, metadata=SRE)
+    (job,) = claimed.deliveries
+    settlement = {"job_id": job.job_id, "lease_token": job.lease_token, "outcome": "SETTLE_OUTCOME_FAIL"}
+    await harness.call("SettleJobs", settlements=[settlement | {"non_retryable": True}], metadata=SRE)
+
+
+@pytest.mark.parametrize(
+    ("method", "step", "fields", "has_failed"),
+    [
+        ("CancelJob", "a", {}, False),
+        ("UpdateJob", "a", {"priority": 3}, False),
+        ("DeleteJob", "a", {"force": True}, False),
+        ("SignalJob", "gate", {"name": "gate"}, False),
+        ("DecideApproval", "gate", {"reject_reason": "no"}, False),
+        ("RetryJob", "a", {}, True),
+        ("CancelJobs", "", {"filter": {"queue": "q", "name": spec().name}}, False),
+        ("DeleteJobs", "", {"filter": {"queue": "q", "states": ["JOB_STATE_FAILED"]}, "force": True}, True),
+        ("RetryJobs", "", {"filter": {"queue": "q"}}, True),
+        ("DrainQueue", "", {"queue": "q"}, False),
+        ("ObliterateQueue", "", {"queue": "q", "force": True, "confirm": "q"}, False),
+    ],
+)
+async def test_action_on_a_step_names_its_run(harness, lines, method, step, fields, has_failed):
+    flow_id, steps = await start_run(harness)
+    if has_failed:
+        await fail_step(harness)
+    target = {"job_id": steps[step]} if step else {}
+    await harness.call(method, **target, **fields, metadata=SRE)
+    line = lines()[-1]
+    assert line["method"].endswith(f"/{method}")
+    if step:
+        assert line["flow_id"] == flow_id
+    else:
+        assert line["flow_ids"] == [flow_id]
+
+
+@pytest.mark.parametrize("method", ["RedriveJob", "RedriveJobs"])
+async def test_redrive_names_the_run_of_the_failed_step(harness, lines, method):
+    await harness.call("ApplyQueue", queue="q", config={"dead_letter_queue": "dead"}, metadata=SRE)
+    flow_id, _ = await start_run(harness)
+    await fail_step(harness)
+    (letter,) = (await harness.call("ListJobs", filter={"queue": "dead"}, metadata=SRE)).jobs
+    target = {"job_id": letter.job_id} if method == "RedriveJob" else {"filter": {"queue": "dead"}}
+    await harness.call(method, **target, metadata=SRE)
+    assert flow_id in str(lines()[-1])
+
+
+async def test_action_on_too_many_runs_to_list_says_so(harness, lines, monkeypatch):
+    monkeypatch.setattr(audit, "MAX_FLOWS", 2)
+    flow_ids = [(await start_run(harness))[0] for _ in range(5)]
+    await harness.call("CancelJobs", filter={"queue": "q"}, metadata=SRE)
+    assert lines()[-1]["flow_ids"] == flow_ids[:2]
+    assert lines()[-1]["flow_ids_omitted"] == 3
+
+
+async def test_step_that_is_marked_as_done_names_the_person(harness, lines):
+    flow_id, steps = await start_run(harness)
+    await fail_step(harness)
+    await harness.call("RetryFlow", flow_id=flow_id, done_step="a", metadata=SRE | {"anvilmq-user": "ada"})
+    job = (await harness.call("GetJob", job_id=steps["a"], metadata=SRE)).job
+    assert job.finish_message.startswith("marked as done by sre for ada")
+
+
+def test_fields_that_exempt_a_call_exist():
+    pool = RetryFlowRequest.DESCRIPTOR.file.pool
+    for name, flag in (audit._CHANGE_FLAGS | dict.fromkeys(audit._UPSERTS, "outcome")).items():
+        assert flag in pool.FindMessageTypeByName(f"anvilmq.v1.{name}Response").fields_by_name

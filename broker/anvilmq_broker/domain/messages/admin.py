@@ -139,6 +139,7 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
             REDRIVE, the IDs of the failed jobs that were skipped because of `skip_compensated`.
         handled: In a dry run of RETRY or REDRIVE, the IDs of the failed jobs whose workflows have handled the failure.
         warnings: The distinct warnings of the retries.
+        flows: The flows whose jobs were changed, for the audit log.
     """
 
     changed: int = 0
@@ -149,3 +150,4 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
     ids: list[str] = []
     handled: list[str] = []
     warnings: tuple[str, ...] = ()
+    flows: tuple[JobRef, ...] = ()

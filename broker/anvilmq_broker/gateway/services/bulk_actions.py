@@ -163,6 +163,8 @@ async def _run(
     while (remaining := limit - total.changed - total.signalled) > 0:
         command = replace(command, limit=remaining, cursor=total.next, dry_run=request.dry_run)
         batch = await context.submit(command, BulkResult, call.source)
+        if call.audited_flows is not None:
+            call.audited_flows += batch.flows
         total = BulkResult(
             total.changed + batch.changed,
             total.signalled + batch.signalled,

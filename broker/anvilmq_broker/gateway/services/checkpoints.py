@@ -15,7 +15,7 @@ from anvilmq_broker.gateway.convert.checkpoints import parse_step, parse_value
 from anvilmq_broker.gateway.convert.common import proto_enum
 from anvilmq_broker.gateway.convert.settlements import parse_lease
 from anvilmq_broker.gateway.errors import Rejected, invalid, with_index
-from anvilmq_broker.gateway.services.jobs import find_ref
+from anvilmq_broker.gateway.services.jobs import find_ref, note_flow
 from anvilmq_proto.v1 import job_service_pb2, worker_service_pb2
 
 
@@ -81,6 +81,8 @@ async def signal_job(
     ref = await _find_target(context, call, request)
     command = SendSignal(ref, name, value, content_type, message_id, call.allowed, call.caller.token_name)
     result = await context.submit(command, SentSignal, call.source)
+    if result.approval:
+        await note_flow(context, call, ref)  # Other signals are not logged, so they do not pay for the lookup.
     return job_service_pb2.SignalJobResponse(
         job_id=ids.encode(ref.created_ms, ref.number),
         state=proto_enum(result.state),
@@ -93,7 +95,7 @@ async def signal_job(
 async def _find_target(context: Context, call: Call, request: job_service_pb2.SignalJobRequest) -> JobRef:
     match request.WhichOneof("target"):
         case "job_id":
-            return await find_ref(context, call, request.job_id)
+            return await find_ref(context, call, request.job_id, notes_flow=False)
         case "key":
             queue = validate.queue(request.key.queue, "key.queue")
             name = validate.name(request.key.name, "key.name")

@@ -13,7 +13,7 @@ from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import JSON, proto_enum
 from anvilmq_broker.gateway.convert.jobs import job_message
 from anvilmq_broker.gateway.errors import invalid, payload_too_large
-from anvilmq_broker.gateway.services.jobs import find_ref
+from anvilmq_broker.gateway.services.jobs import find_ref, note_flow
 from anvilmq_proto.v1 import job_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -47,6 +47,7 @@ async def promote_job(context: Context, call: Call, request: pb.PromoteJobReques
 async def redrive_job(context: Context, call: Call, request: pb.RedriveJobRequest) -> pb.RedriveJobResponse:
     """Send a follow-up job back to the queue in which its cause failed."""
     job = await context.submit(RedriveJob(await find_ref(context, call, request.job_id), call.allowed), RedrivenJob)
+    await note_flow(context, call, job.ref)
     job_id = ids.encode(job.ref.created_ms, job.ref.number)
     return pb.RedriveJobResponse(
         job_id=job_id, queue=job.queue, state=proto_enum(job.state), later_steps=job.later_steps, warnings=job.warnings

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -309,12 +310,28 @@ async def delete_job(context: Context, call: Call, request: pb.DeleteJobRequest)
     return pb.DeleteJobResponse(deleted_count=result.count)
 
 
-async def find_ref(context: Context, call: Call, job_id: str) -> JobRef:
-    """Resolve a job ID and authorize its queue. The lookup is skipped if the caller is authorized for all queues."""
+async def find_ref(context: Context, call: Call, job_id: str, *, notes_flow: bool = True) -> JobRef:
+    """Resolve a job ID and authorize its queue. The lookup is skipped if the caller is authorized for all queues.
+
+    With `notes_flow`, an audited call also learns the job's flow, before the call can delete the job.
+    """
     created_ms, number = validate.job_id(job_id)
+    ref = JobRef(number, created_ms)
     if call.allowed is not None:
         await _find(context, call, job_id, full=False)
-    return JobRef(number, created_ms)
+    if notes_flow:
+        await note_flow(context, call, ref)
+    return ref
+
+
+async def note_flow(context: Context, call: Call, ref: JobRef) -> None:
+    """Add a job's flow to the call's line in the audit log. A failure to find it does not affect the call."""
+    if call.audited_flows is None:
+        return
+    with suppress(Rejected):
+        record = (await context.query(GetJob(ref, False, False, call.allowed), JobFound)).job
+        if record.node is not None:
+            call.audited_flows.append(record.node.flow)
 
 
 async def _find(context: Context, call: Call, job_id: str, *, full: bool, wait: bool = False) -> JobRecord:

@@ -97,7 +97,7 @@ async def _parse_flow_retry(context: Context, call: Call, request: flow_pb.Retry
             raise invalid("done_result_json", "applies to one step; omit it, or name only the step that gets it")
         validate.json_text(result_json, "done_result_json", limits.MAX_RESULT_BYTES)
     flow = await flows.find_flow(context, call, request.flow_id)
-    done = DoneSteps(names, result_json.encode(), call.caller.token_name) if names else None
+    done = DoneSteps(names, result_json.encode(), _actor(call)) if names else None
     return RetryFlow(flow, request.reset_attempts, call.allowed, done)
 
 
@@ -115,3 +115,9 @@ def _parse_done_steps(request: flow_pb.RetryFlowRequest) -> tuple[str, ...]:
             raise required(field)
         validate.text(name, field, limits.MAX_REASON_BYTES)
     return tuple(dict.fromkeys(request.done_steps))
+
+
+def _actor(call: Call) -> str:
+    """Name the caller in a note for people. Many people can share a token behind a proxy."""
+    token = call.caller.token_name
+    return f"{token} for {call.user}" if token and call.user else token

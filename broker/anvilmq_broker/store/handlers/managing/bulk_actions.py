@@ -29,7 +29,7 @@ from anvilmq_broker.store.handlers.managing import (
 )
 from anvilmq_broker.store.handlers.managing.bulk_selection import HANDLED, MAX_JOBS, Selection
 from anvilmq_broker.store.handlers.managing.graph_retries import Reset, StoredGraph
-from anvilmq_broker.store.protocol import BLOCKED, Applied, Effect, administered
+from anvilmq_broker.store.protocol import BLOCKED, Administered, Applied, Effect, administered, flows_of
 from anvilmq_broker.store.queries import job_scans, queue_queries
 from anvilmq_broker.store.transaction import Transaction
 
@@ -48,7 +48,7 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
             return _ACTIONS[command.action](tx, command, selection)
         return _count(command, selection)
     if command.action is BulkAction.OBLITERATE:
-        return obliteration.run_batch(tx, command)
+        return _with_flows(obliteration.run_batch(tx, command))
     selection = bulk_selection.select(tx, command, min(command.limit, MAX_JOBS))
     if not selection.matches:
         return Applied(BulkResult(next=selection.next), [])
@@ -56,7 +56,16 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
     if tx.staged.ended_deduplicated:
         # The next bulk action in this transaction may be a retry that needs these IDs.
         applied.effects.extend(reservations.release_ended(tx))
-    return applied
+    return _with_flows(applied)
+
+
+def _with_flows(applied: Applied) -> Applied:
+    """Add the flows of the jobs that the effects count to a result."""
+    result, effects = applied
+    if not isinstance(result, BulkResult):
+        return applied
+    counted = [flow for effect in effects if isinstance(effect, Administered) for flow in effect.flows]
+    return Applied(replace(result, flows=(*result.flows, *counted)), effects)
 
 
 def _exists(tx: Transaction, name: str) -> bool:
@@ -210,7 +219,7 @@ def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
         return _cancel_with_steps(tx, command, selection)
     cancelled, signalled, effects = cancellations.cancel_all(tx, jobs, command.reason, force=command.force)
     result = BulkResult(cancelled, signalled, len(selection.matches) - cancelled - signalled, next=selection.next)
-    return Applied(result, effects)
+    return Applied(replace(result, flows=flows_of(jobs)), effects)
 
 
 def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
@@ -226,7 +235,9 @@ def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection
             cascading.add(job.number)
     jobs = [job for job in trees.jobs if job.number in matching or job.number in cascading]
     cancelled, signalled, effects = cancellations.cancel_all(tx, jobs, command.reason, force=command.force)
-    return Applied(replace(_result(cancelled, trees, blocked, cursor), signalled=signalled), effects)
+    return Applied(
+        replace(_result(cancelled, trees, blocked, cursor), signalled=signalled, flows=flows_of(jobs)), effects
+    )
 
 
 def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
