@@ -148,6 +148,11 @@ openapi: $(STAMP) ## Check the HTTP API against its description with Schemathesi
 	@$(BIN)/uv pip install --quiet --python=build/schemathesis/bin/python 'schemathesis==4.*'
 	@SCHEMATHESIS="$(CURDIR)/build/schemathesis/bin/schemathesis" $(BIN)/pytest -s tests/e2e/openapi $(ARGS)
 
+http-clients: $(STAMP) ## Call the HTTP API from curl, wget and Java, with and without uvicorn[standard] (needs wget and a JDK)
+	@$(BIN)/uv pip install --quiet --python=$(BIN)/python --target=build/uvicorn-standard 'uvicorn[standard]'
+	@$(BIN)/pytest tests/e2e/openapi/long_clients.py tests/unit/dashboard/test_api.py $(ARGS)
+	@PYTHONPATH="$(CURDIR)/build/uvicorn-standard" $(BIN)/pytest tests/e2e/openapi/long_clients.py tests/unit/dashboard/test_api.py $(ARGS)
+
 kill-workflows: $(STAMP) ## Check saved steps, signals and clean-up steps across 300 kills
 	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/durable/test_durable_kills.py tests/e2e/processes/durable/test_cleanup_kills.py $(ARGS)
 

@@ -16,6 +16,7 @@ from anvilmq.tooling.connection import Settings, Transport, create_transport
 from anvilmq_dashboard.app import create_app
 from anvilmq_dashboard.web.proxy import TrustedProxy
 from anvilmq_dashboard.web.sessions import Sessions
+from anvilmq_dashboard.web.shutdown import ShutdownMiddleware
 
 DEFAULT_PORT: Final = 8780
 
@@ -79,8 +80,12 @@ async def serve_sessions(
     log_url: str = "",
 ) -> AsyncIterator[str]:
     """Serve the dashboard with the given broker connections, and yield its base URL."""
+    app = ShutdownMiddleware(create_app(sessions, allowed_hosts, base_path, api=api, log_url=log_url))
     config = uvicorn.Config(
-        create_app(sessions, allowed_hosts, base_path, api=api, log_url=log_url),
+        app,
+        # By default, uvicorn prefers httptools if it is installed. That drops the body of a request with an Upgrade
+        # header, which Java's HttpClient sends.
+        http="h11",
         log_config=None,
         access_log=False,
         server_header=False,
@@ -100,6 +105,7 @@ async def serve_sessions(
     try:
         yield f"http://[{host}]:{port}{base_path}/" if ":" in host else f"http://{host}:{port}{base_path}/"
     finally:
+        app.stop()
         server.should_exit = True
         await serving
         await sessions.close()

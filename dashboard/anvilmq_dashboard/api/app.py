@@ -44,6 +44,7 @@ _FIELDS: Final = {
     "job.queue": "queue",
     "job.name": "name",
     "job_id": "id",
+    "reject_reason": "reason",
 }
 """The name that a sender uses for each field of a gRPC request."""
 
@@ -97,12 +98,12 @@ class _Server:
                 held.callback(self._requests[operation.method].release, 1)
                 body = await self._read(request, held)
                 await self._check_anonymous_access()
-                received = inputs.Input(request.path_params, query, request.headers, body)
+                received = inputs.Input(request.path_params, query, request.headers, body, self._sessions.proxy.header)
                 return await operation.run(self._sessions.api.admin, received)
         except Problem as problem:
-            return problem.response()
+            return problem.response(request.method)
         except errors.AnvilError as error:
-            return _translate(error).response()
+            return _translate(error).response(request.method)
 
     async def _read(self, request: Request, held: ExitStack) -> bytes:
         if request.headers.get("content-encoding", "identity").lower() != "identity":
@@ -149,7 +150,11 @@ def _translate(error: errors.AnvilError) -> Problem:
         detail = _FIELDS[field] + detail.removeprefix(field)
     # The usual remedies for these errors name options that only the SDK has.
     if error.reason == "IDEMPOTENCY_KEY_REUSED":
-        detail = f"{detail.rpartition(';')[0] or detail}; use another key, or repeat the original request unchanged"
+        holder = error.metadata.get("job_id", "")
+        detail = (
+            f"the idempotency key was already used by a different request, which started {holder}; "
+            "use another key, or repeat the original request unchanged"
+        )
     elif error.reason == "TOKEN_MISSING":
         detail = "the broker requires a token; send the header 'Authorization: Bearer TOKEN'"
     status = 413 if error.reason == "PAYLOAD_TOO_LARGE" else status_of(error)

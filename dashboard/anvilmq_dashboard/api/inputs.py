@@ -18,18 +18,24 @@ from anvilmq_dashboard.web.problems import Problem, invalid
 
 KEY_OPTIONS: Final = ("key", "keyHeader")
 PARAMETER: Final = "param."
+HEADER: Final = "header."
+_PREFIXES: Final = (PARAMETER, HEADER)
+_CREDENTIALS: Final = ("authorization", "proxy-authorization", "cookie")
 _TOKEN: Final = re.compile(r"[ -~]{0,4096}")
 _JSON_TYPE: Final = re.compile(r"(application/([^;]+\+)?json\s*(;.*)?)?", re.IGNORECASE)
 _FORM_TYPE: Final = "application/x-www-form-urlencoded"
+_Parameters = dict[str, msgspec.Raw] | None
+"""Generated clients send null when they have no parameters."""
 
 
 class Input(NamedTuple):
-    """A request whose body has been read."""
+    """A request whose body has been read. `token_header` is the header in which a trusted proxy sends tokens."""
 
     path: Mapping[str, str]
     query: Mapping[str, str]
     headers: Headers
     body: bytes
+    token_header: str
 
     def duration_ms(self, name: str) -> int:
         """Return a query parameter such as 30s, or 0 if it is not set."""
@@ -45,8 +51,7 @@ class Input(NamedTuple):
                 raise invalid("key", "must be 'body', and cannot be combined with keyHeader")
             return hashlib.sha256(self.body).hexdigest()
         name = self.query.get("keyHeader", "Idempotency-Key")
-        # The key is stored where anyone who can read the job can see it.
-        if not re.fullmatch(r"[A-Za-z0-9_-]+", name) or name.lower() in ("authorization", "cookie"):
+        if not self._can_store(name):
             raise invalid("keyHeader", "must name a header that identifies the delivery, such as X-Delivery-Id")
         values = self.headers.getlist(name)
         if (values or "keyHeader" in self.query) and not (len(values) == 1 and values[0]):
@@ -72,15 +77,39 @@ class Input(NamedTuple):
             values = {self.query["body"]: _raw(_text(data) if content_type else data or b"null", "body")}
         else:
             try:
-                values = msgspec.json.decode(self._json() if self.body else b"{}", type=dict[str, msgspec.Raw])
+                values = msgspec.json.decode(self._json() if self.body else b"{}", type=_Parameters) or {}
             except msgspec.ValidationError:
                 raise invalid("body", "must be a JSON object; to pass it as one parameter, add ?body=NAME") from None
         for field, value in self.query.items():
-            if field.startswith(PARAMETER):
-                if (name := field.removeprefix(PARAMETER).removesuffix(":")) in values:
-                    raise invalid(field, "this parameter already has a value; set it once")
-                values[name] = _raw(value.encode() if field.endswith(":") else msgspec.json.encode(value), field)
+            if field.startswith(HEADER):
+                name = field.removeprefix(HEADER)
+                data = msgspec.json.encode(self._header(field, value))
+            elif field.startswith(PARAMETER):
+                name = field.removeprefix(PARAMETER).removesuffix(":")
+                data = value.encode() if field.endswith(":") else msgspec.json.encode(value)
+            else:
+                continue
+            if name in values:
+                raise invalid(field, "this parameter already has a value; set it once")
+            values[name] = _raw(data, field)
         return msgspec.json.encode(values, order="sorted").decode()
+
+    def _header(self, field: str, name: str) -> str:
+        """Return the header that a query parameter names. Falling back to a default could start the wrong work."""
+        if not self._can_store(name):
+            raise invalid(field, "must name a header that holds no credentials, such as X-GitHub-Event")
+        values = self.headers.getlist(name)
+        if len(values) != 1:
+            raise invalid(name, f"this header must be sent once, because {field} names it")
+        try:
+            return values[0].encode("latin-1").decode()
+        except UnicodeDecodeError:
+            raise invalid(name, "must be UTF-8 text to become a parameter") from None
+
+    def _can_store(self, header: str) -> bool:
+        """Keys and parameters are visible to anyone who can read the job, so they must not hold credentials."""
+        is_secret = header.lower() in (*_CREDENTIALS, self.token_header.lower())
+        return re.fullmatch(r"[A-Za-z0-9_-]+", header) is not None and not is_secret
 
     def _json(self) -> bytes:
         data = self.body.removeprefix(BOM_UTF8)
@@ -109,8 +138,9 @@ def query(text: bytes, known: Collection[str]) -> dict[str, str]:
         raise invalid("query", "must be percent-encoded UTF-8") from None
     values: dict[str, str] = {}
     for name, value in pairs:
-        if (PARAMETER if name.startswith(PARAMETER) else name) not in known:
-            choices = ", ".join(f"{one}NAME" if one == PARAMETER else one for one in known)
+        option = next((prefix for prefix in _PREFIXES if name.startswith(prefix)), name)
+        if option not in known:
+            choices = ", ".join(f"{one}NAME" if one in _PREFIXES else one for one in known)
             raise invalid(name[:100], f"unknown query parameter; use {choices}")
         if name in values:
             raise invalid(name[:100], "this query parameter is repeated; set it once")

@@ -45,6 +45,15 @@ paths:
           type: object
           patternProperties: {'^param\.[A-Za-z_][A-Za-z0-9_]*:?$': {type: string}}
           additionalProperties: false
+      - name: header.
+        in: query
+        description: Parameters that come from headers. Write header.NAME=HEADER. That header is then required.
+        style: form
+        explode: true
+        schema:
+          type: object
+          patternProperties: {'^header\.[A-Za-z_][A-Za-z0-9_]*$': {type: string, pattern: "^[A-Za-z0-9_-]+$"}}
+          additionalProperties: false
       - $ref: "#/components/parameters/IdempotencyKey"
       - $ref: "#/components/parameters/Key"
       - $ref: "#/components/parameters/KeyHeader"
@@ -54,7 +63,7 @@ paths:
     post:
       operationId: triggerScheduler
       summary: Start a run of a scheduler now.
-      description: A body is ignored, except that it can provide the key.
+      description: The run ignores the concurrency policy. A body is ignored, except that it can provide the key.
       parameters:
       - {name: name, in: path, required: true, schema: {$ref: "#/components/schemas/Name"}}
       - $ref: "#/components/parameters/IdempotencyKey"
@@ -65,13 +74,22 @@ paths:
     post:
       operationId: sendSignal
       summary: Send a signal to a durable job, or approve a step of a run.
-      description: The value defaults to true. Keys are ignored, because repeating a signal has no effect.
+      description: The value defaults to true, and any value approves a step. Keys are ignored, because repeating a signal has no effect.
       parameters:
       - $ref: "#/components/parameters/Id"
       - {name: name, in: path, required: true, description: The name of the signal or step., schema: {type: string, minLength: 1, maxLength: 128}}
       - $ref: "#/components/parameters/Key"
       - $ref: "#/components/parameters/KeyHeader"
       requestBody: {$ref: "#/components/requestBodies/Value"}
+      responses: *start
+  /jobs/{id}/rejections/{name}:
+    post:
+      operationId: rejectStep
+      summary: Reject a step of a run that is waiting for its approval.
+      parameters:
+      - $ref: "#/components/parameters/Id"
+      - {name: name, in: path, required: true, description: The name of the step., schema: {type: string, minLength: 1, maxLength: 128}}
+      - {name: reason, in: query, description: The message with which the step is cancelled., schema: {type: string, maxLength: 1024}}
       responses: *start
   /jobs/{id}:
     get:
@@ -115,30 +133,37 @@ components:
       description: The broker has stored the request.
       headers:
         Location: {description: The path of the job., required: true, schema: {type: string}}
-      content:
-        application/json:
-          schema:
-            type: object
-            required: [id, existing]
-            properties:
-              id: {type: string}
-              existing: {type: boolean, description: Whether this request repeated an earlier one.}
-              late: {type: boolean, description: "For a signal, whether the job's wait for it had already timed out."}
+      content: {application/json: {schema: {$ref: "#/components/schemas/Accepted"}}}
     Problem:
-      description: The request failed. After status 503, repeat it with the same key, because it may have been stored.
+      description: The request failed. After status 408 or 5xx, repeat it with the same key, because it may have been stored.
       headers:
         Retry-After: {description: Seconds to wait after status 503., schema: {type: integer}}
-      content:
-        application/problem+json:
-          schema:
-            type: object
-            required: [title, status, reason, detail]
-            properties:
-              title: {type: string}
-              status: {type: integer}
-              reason: {type: string, description: "A stable identifier, such as QUEUE_FULL."}
-              detail: {type: string}
+      content: {application/problem+json: {schema: {$ref: "#/components/schemas/Problem"}}}
   schemas:
+    Accepted:
+      type: object
+      required: [id, existing]
+      properties:
+        id: {type: string}
+        existing: {type: boolean, description: Whether this request repeated an earlier one.}
+        late: {type: boolean, description: "For a signal, whether the job's wait for it had already timed out."}
+    Problem:
+      type: object
+      required: [title, status, reason, detail]
+      properties:
+        title: {type: string}
+        status: {type: integer}
+        reason: {type: string, description: "A stable identifier, such as QUEUE_FULL."}
+        detail: {type: string}
+    Waiting:
+      type: object
+      description: Why an unfinished job is not running. For a run, it describes a step that the run is waiting for.
+      required: [reason, message]
+      properties:
+        reason: {type: string, description: "A stable identifier, such as approval, slot, no_worker, blocked or running."}
+        message: {type: string}
+        step: {type: string}
+        jobId: {type: string, description: The ID of that step's job.}
     Name: {type: string, pattern: "^[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}$"}
     Duration: {type: string, examples: [30s]}
     Job:
@@ -150,6 +175,7 @@ components:
         name: {type: string}
         state: {type: string, enum: [waiting, delayed, waiting_children, active, completed, failed, cancelled]}
         finished: {type: boolean}
+        waiting: {$ref: "#/components/schemas/Waiting"}
         result: {description: The JSON result of a completed job.}
         resultBase64: {type: string, description: A result that is not JSON.}
         resultContentType: {type: string}

@@ -14,10 +14,17 @@ from starlette.responses import Response
 from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq.tooling import proto_values
-from anvilmq_dashboard.api.inputs import KEY_OPTIONS, PARAMETER, Input
+from anvilmq_dashboard.api import waiting
+from anvilmq_dashboard.api.inputs import HEADER, KEY_OPTIONS, PARAMETER, Input
 from anvilmq_dashboard.web.problems import invalid
 from anvilmq_dashboard.web.security import API_PREFIX
-from anvilmq_proto.v1 import flow_template_service_pb2, job_service_pb2, scheduler_service_pb2, types_pb2
+from anvilmq_proto.v1 import (
+    flow_service_pb2,
+    flow_template_service_pb2,
+    job_service_pb2,
+    scheduler_service_pb2,
+    types_pb2,
+)
 
 MAX_WAIT_MS: Final = 60_000
 _MAX_DELAY_MS: Final = 2**53
@@ -57,9 +64,14 @@ async def _run_template(admin: Admin, request: Input) -> Response:
     try:
         run = await admin.run_flow_template(message)
     except errors.InvalidArgument as error:
-        field = PARAMETER + error.metadata.get("parameter", "")
-        if field in request.query and (expected := error.metadata.get("expected")):
+        name = error.metadata.get("parameter", "")
+        expected = error.metadata.get("expected")
+        field = PARAMETER + name
+        if expected and field in request.query:
             raise invalid(field, f"must be {expected}; to send JSON instead of text, write {field}:=VALUE") from error
+        if expected and name == request.query.get("body") and request.payload()[1]:
+            problem = f"parameter {name} must be {expected}, but a body of this type is text; send application/json"
+            raise invalid("Content-Type", problem) from error
         raise
     return _accepted(run.flow_id, existing=run.existing)
 
@@ -79,6 +91,14 @@ async def _send_signal(admin: Admin, request: Input) -> Response:
     return _accepted(sent.job_id, existing=sent.existing, late=sent.late)
 
 
+async def _reject_step(admin: Admin, request: Input) -> Response:
+    job_id = request.path["id"]
+    reason = request.query.get("reason", "")
+    message = flow_service_pb2.DecideApprovalRequest(job_id=job_id, step=_name(request), reject_reason=reason)
+    decided = await admin.decide_approval(message)
+    return _accepted(job_id, existing=decided.existing)
+
+
 async def _get_job(admin: Admin, request: Input) -> Response:
     if (wait_ms := request.duration_ms("wait")) > MAX_WAIT_MS:
         raise invalid("wait", "must be at most 60s; repeat the request to wait longer")
@@ -88,9 +108,11 @@ async def _get_job(admin: Admin, request: Input) -> Response:
     job = response.job
     state = proto_values.enum_name(types_pb2.JobState, job.state)
     body = {"id": job.job_id, "queue": job.queue, "name": job.name, "state": state, "finished": response.finished}
-    return Response(
-        msgspec.json.encode(body | _outcome(job) if response.finished else body) + b"\n", media_type="application/json"
-    )
+    if response.finished:
+        body |= _outcome(job)
+    elif (cause := await waiting.explain(admin, job.job_id)) is not None:
+        body["waiting"] = cause
+    return Response(msgspec.json.encode(body) + b"\n", media_type="application/json")
 
 
 def _name(request: Input) -> str:
@@ -121,8 +143,9 @@ def _accepted(job_id: str, **flags: bool) -> Response:
 
 OPERATIONS: Final = (
     Operation("POST", "/queues/{queue}/jobs/{name:path}", ("delay", "group", "priority", *KEY_OPTIONS), _add_job),
-    Operation("POST", "/templates/{name}/runs", ("body", PARAMETER, *KEY_OPTIONS), _run_template),
+    Operation("POST", "/templates/{name}/runs", ("body", PARAMETER, HEADER, *KEY_OPTIONS), _run_template),
     Operation("POST", "/schedulers/{name}/runs", KEY_OPTIONS, _trigger_scheduler),
     Operation("POST", "/jobs/{id}/signals/{name:path}", KEY_OPTIONS, _send_signal),
+    Operation("POST", "/jobs/{id}/rejections/{name:path}", ("reason",), _reject_step),
     Operation("GET", "/jobs/{id}", ("wait",), _get_job),
 )

@@ -13,9 +13,9 @@ class Problem(Exception):
     def __init__(self, status: int, reason: str, detail: str, retry_after_s: int = 1) -> None:
         self.status, self.reason, self.detail, self.retry_after_s = status, reason, detail, retry_after_s
 
-    def response(self) -> JSONResponse:
+    def response(self, method: str = "") -> JSONResponse:
+        """Build the response to a request with this method."""
         headers = {
-            # A browser would ask for a password after a basic challenge, and then send it by itself.
             401: {"www-authenticate": "Bearer"},
             # Closing the connection avoids reading the rest of the body.
             408: {"connection": "close"},
@@ -24,7 +24,13 @@ class Problem(Exception):
         }
         title = HTTPStatus(self.status).phrase
         body = {"title": title, "status": self.status, "reason": self.reason, "detail": self.detail}
-        return JSONResponse(body, self.status, headers.get(self.status), "application/problem+json")
+        response = JSONResponse(body, self.status, headers.get(self.status), "application/problem+json")
+        if self.status == 401 and method == "POST":
+            # Some senders use a URL's password only after this challenge. After a GET, a browser would ask for one and
+            # then send it by itself. Its POST requests are refused for their Origin before they get here.
+            response.headers["www-authenticate"] = 'Basic realm="AnvilMQ"'
+            response.headers.append("www-authenticate", "Bearer")
+        return response
 
 
 def invalid(field: str, problem: str) -> Problem:

@@ -5,22 +5,29 @@ import ipaddress
 import json
 import re
 from contextlib import asynccontextmanager
+from pathlib import Path
+from unittest.mock import ANY
 
 import httpx
 import pytest
+import uvicorn.config
 
 from anvilmq._transport.settings import Settings
 from anvilmq_dashboard import server
 from anvilmq_dashboard.api import app
 from anvilmq_dashboard.api.operations import OPERATIONS
+from anvilmq_dashboard.web import shutdown
 from anvilmq_dashboard.web.proxy import TrustedProxy
 from anvilmq_proto.v1 import queue_service_pb2, types_pb2, worker_service_pb2
-from anvilmq_proto.v1.job_service_pb2 import ListJobsRequest
+from anvilmq_proto.v1.job_service_pb2 import AddJobRequest, ListJobsRequest
+from anvilmq_proto.v1.scheduler_service_pb2 import UpsertSchedulerRequest
 from tests.e2e.grpc.serving import serving
 from tests.support.broker_process import free_ports
 from tests.support.dashboard_site import api_client
 from tests.support.sample_shop import spec
+from tests.support.waiting import until
 
+GUIDE = Path(__file__).parents[3] / "docs/howto/http.md"
 ADD = "queues/mail/jobs/send"
 RUN = "templates/import/runs"
 JSON = {"content-type": "application/json"}
@@ -110,7 +117,9 @@ async def test_payload_keeps_its_content_type_unless_it_is_json(site, api, sent_
 )
 async def test_wait_returns_the_outcome(site, api, outcome, fields, expected):
     job = {"id": (await api.post(ADD)).json()["id"], "queue": "mail", "name": "send"}
-    assert (await api.get(f"jobs/{job['id']}")).json() == job | {"state": "waiting", "finished": False}
+    waiting = {"reason": "no_worker", "message": ANY}
+    unfinished = job | {"state": "waiting", "finished": False, "waiting": waiting}
+    assert (await api.get(f"jobs/{job['id']}")).json() == unfinished
     waiting = asyncio.create_task(api.get(f"jobs/{job['id']}?wait=60s"))
     await settle(site, "mail", outcome, **fields)
     assert (await waiting).json() == job | {"finished": True} | expected
@@ -230,7 +239,9 @@ async def test_only_the_authorization_header_grants_access(site, tmp_path):
         assert api.cookies
         assert (await api.get(link.partition("login")[0])).status_code == 200
         response = await api.post(ADD)
-        assert (problem(response), response.headers["www-authenticate"]) == ((401, "TOKEN_MISSING"), "Bearer")
+        assert problem(response) == (401, "TOKEN_MISSING")
+        assert response.headers.get_list("www-authenticate") == ['Basic realm="AnvilMQ"', "Bearer"]
+        assert (await api.get(f"jobs/{'0' * 26}")).headers.get_list("www-authenticate") == ["Bearer"]
         assert problem(await api.post(ADD, auth=("producer-token", "wrong"))) == (401, "TOKEN_INVALID")
         assert problem(await api.post(ADD, headers={"authorization": "Basic !"})) == (401, "TOKEN_INVALID")
         assert problem(await api.post(ADD, auth=("", "viewer-token"))) == (403, "SCOPE_MISSING")
@@ -342,3 +353,118 @@ async def test_description_lists_every_route_option_and_state(api):
     assert described == {(one.method, re.sub(":path", "", one.path)): set(one.options) for one in OPERATIONS}
     states = description["components"]["schemas"]["Job"]["properties"]["state"]["enum"]
     assert {f"JOB_STATE_{state.upper()}" for state in [*states, "unspecified"]} == set(types_pb2.JobState.keys())
+
+
+async def test_body_survives_an_offer_to_upgrade_whichever_parser_uvicorn_prefers(site, monkeypatch):
+    monkeypatch.setitem(uvicorn.config.HTTP_PROTOCOLS, "auto", "not_installed:Protocol")
+    offer = {"connection": "Upgrade, HTTP2-Settings", "upgrade": "h2c", "http2-settings": ""}
+    async with (
+        server.serve(server.listen(port=0), site.settings, api=True) as link,
+        api_client(link.partition("login")[0], "producer-token") as api,
+    ):
+        response = await api.post(ADD, content=b"[1]", headers=offer)
+    assert (await site.job(response.json()["id"])).data == b"[1]"
+
+
+async def test_stopping_the_server_ends_open_requests_with_503(site, monkeypatch):
+    monkeypatch.setattr(shutdown, "GRACE_S", 0.01)
+    monkeypatch.setattr(app, "BODY_TIMEOUT_S", 60)
+    opened = []
+    read = app._Server._read
+    monkeypatch.setattr(app._Server, "_read", lambda *arguments: opened.append(1) or read(*arguments))
+    job_id = (await site.admin.add_job(AddJobRequest(job=spec("idle")))).job_id
+    listener = server.listen(port=0)
+    port = listener.getsockname()[1]
+    async with api_client(f"http://127.0.0.1:{port}/", "admin-token") as api:
+        async with server.serve(listener, site.settings, api=True):
+            waiting = asyncio.create_task(api.get(f"jobs/{job_id}?wait=60s"))
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            writer.write(f"POST /api/v1/{ADD} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n".encode())
+            await until(lambda: len(opened) == 2)
+        assert problem(await waiting) == (503, "UNAVAILABLE")
+    assert (await reader.readline()).startswith(b"HTTP/1.1 503")
+    writer.close()
+    await writer.wait_closed()
+
+
+async def test_header_becomes_a_parameter(site, api):
+    await api.post(f"{RUN}?header.text=X-GitHub-Event", content=b"null", headers={"x-github-event": "püsh".encode()})
+    assert json.loads((await settle(site, "imports")).data) == [{}, "püsh", 1]
+
+
+@pytest.mark.parametrize("query", ["header.text", "keyHeader"])
+@pytest.mark.parametrize("header", ["Authorization", "proxy-authorization", "COOKIE", "X-Token", "X-Missing"])
+async def test_credentials_and_missing_headers_start_nothing(site, api, query, header):
+    headers = {"proxy-authorization": "Basic YTpi", "cookie": "a=b", "x-token": "producer-token"}
+    proxy = TrustedProxy([ipaddress.ip_network("127.0.0.1")], header="x-token")
+    async with (
+        server.serve(server.listen(port=0), site.settings, proxy=proxy, api=True) as link,
+        api_client(link.partition("login")[0], "producer-token") as behind_proxy,
+    ):
+        response = await behind_proxy.post(f"{RUN}?{query}={header}", headers=headers)
+    assert problem(response) == (400, "INVALID_FIELD")
+    assert not await jobs(site)
+
+
+async def test_body_of_another_type_names_the_content_type(api):
+    response = await api.post(f"{RUN}?body=event", content=b"payload=%7B%7D", headers={"content-type": "text/plain"})
+    assert response.json()["detail"].startswith("Content-Type: parameter event must be an object")
+
+
+async def test_run_says_what_it_waits_for_and_can_be_rejected(site, api):
+    async def waits_for(run, reason, step=None):
+        # The broker continues a run after the call that unblocks it has returned.
+        async with asyncio.timeout(60):
+            while True:
+                cause = (await api.get(f"jobs/{run}")).json()["waiting"]
+                if cause["reason"] != "steps":
+                    break
+        assert (cause["reason"], cause.get("step")) == (reason, step)
+
+    steps = [{"name": "review", "signal": {}, "depends_on": ["load"]}, {"name": "load", "job": spec("imports")}]
+    await site.store_template("import", {"graph": {"steps": steps}}, concurrency={"limit": 1})
+    first, second = [(await api.post(RUN)).json()["id"] for _ in range(2)]
+    await waits_for(first, "no_worker", "load")
+    await waits_for(second, "slot")
+    await settle(site, "imports")
+    await waits_for(first, "approval", "review")
+
+    for existing in False, True:
+        response = await api.post(f"jobs/{first}/rejections/review?reason=not+today")
+        assert response.json() == {"id": first, "existing": existing}
+    assert "not today" in (await api.get(f"jobs/{first}?wait=60s")).json()["error"]["message"]
+    claim = worker_service_pb2.ClaimJobsRequest(
+        worker={"worker_id": "w"}, queues=["imports"], max_jobs=1, wait_ms=30_000
+    )
+    await site.admin.claim_jobs(claim)
+    await waits_for(second, "running", "load")
+
+
+@pytest.mark.parametrize(
+    ("target", "running"),
+    [
+        ({"job": spec("imports")}, 2),
+        ({"job": spec("imports", group_id="backup")}, 1),
+        ({"flow": {"template": "limited"}}, 1),
+    ],
+)
+async def test_triggers_ignore_forbid_but_not_a_group_or_the_limit_of_a_template(site, api, target, running):
+    steps = [{"name": "load", "job": spec("imports")}]
+    await site.store_template("limited", {"graph": {"steps": steps}}, concurrency={"limit": 1})
+    settings = {"schedule": {"cron": "@manual"}, "concurrency_policy": "CONCURRENCY_POLICY_FORBID"}
+    await site.admin.upsert_scheduler(UpsertSchedulerRequest(scheduler={"name": "backup", "spec": settings | target}))
+    for _ in range(2):
+        assert (await api.post("schedulers/backup/runs")).status_code == 202
+    assert len(await site.claim("imports", 2)) == running
+
+
+async def test_recipe_for_github_starts_one_run_for_each_delivery(site, api):
+    (url,) = re.findall(r"https://github:TOKEN@\S+/api/v1/(\S+)", GUIDE.read_text())
+    parameters = [{"name": "event"}, {"name": "payload", "type": "PARAMETER_TYPE_OBJECT"}]
+    steps = [{"name": "build", "job": spec("imports", data=b'["$(params.event)", "$(params.payload.ref)"]')}]
+    await site.store_template("build", {"graph": {"steps": steps}}, parameters=parameters)
+    headers = {"x-github-event": "push", "x-github-delivery": "72d3162e"}
+    for existing in False, True:
+        response = await api.post(url, json={"ref": "main"}, headers=headers, auth=("github", "producer-token"))
+        assert response.json()["existing"] == existing
+    assert json.loads((await settle(site, "imports")).data) == ["push", "main"]

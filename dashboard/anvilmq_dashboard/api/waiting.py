@@ -1,0 +1,56 @@
+"""Says why a job or a run has not finished, using only calls that a token with the produce scope can make."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from anvilmq import errors
+from anvilmq.admin import Admin
+from anvilmq.tooling import job_reasons, proto_values
+from anvilmq.tooling.connection import SystemClock
+from anvilmq_proto.v1 import job_service_pb2, types_pb2
+
+_MAX_DEPTH: Final = 10
+_WAITS_FOR_OTHERS: Final = (types_pb2.WAIT_REASON_STEPS, types_pb2.WAIT_REASON_CHILDREN)
+
+
+async def explain(admin: Admin, job_id: str) -> dict[str, str] | None:
+    """Return the `waiting` field, or None if the job itself is running.
+
+    A run waits for its steps, so this follows them inwards to the job that holds it up.
+    """
+    job = await _find(admin, job_id)
+    if job is None:
+        return None
+    for _ in range(_MAX_DEPTH):
+        if job.wait.reason not in _WAITS_FOR_OTHERS or not job.wait.holder_job_id:
+            break
+        inner = await _find(admin, job.wait.holder_job_id)
+        if inner is None:
+            break
+        job = inner
+
+    if job.blocked.reason:
+        reason = "blocked"
+        message = job_reasons.describe_blocked(job.blocked)
+    elif job.wait.reason:
+        reason = proto_values.enum_name(types_pb2.WaitReason, job.wait.reason)
+        message = job_reasons.explain_wait(job, SystemClock().now_ms())
+    elif job.job_id != job_id:
+        reason = "running"
+        message = "it is running"
+    else:
+        return None
+    if job.job_id == job_id:
+        return {"reason": reason, "message": message}
+    return {"reason": reason, "message": message, "jobId": job.job_id, "step": job.node_key}
+
+
+async def _find(admin: Admin, job_id: str) -> types_pb2.Job | None:
+    """Return a job, unless it has finished or the caller cannot see it."""
+    request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_BASIC)
+    try:
+        job = (await admin.get_job(request)).job
+    except (errors.NotFound, errors.PermissionDenied):
+        return None
+    return None if job.finished_at_ms else job

@@ -1,0 +1,56 @@
+"""Ends the requests that are open when the server stops with status 503, so that their senders repeat them."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from anvilmq_dashboard.web.problems import Problem
+
+GRACE_S: Final = 5.0
+"""Time for an open write to finish. A read, such as a wait for a result, ends at once."""
+
+
+class ShutdownMiddleware:
+    """Puts a time limit on every request once `stop` has been called."""
+
+    def __init__(self, app: ASGIApp) -> None:
+        self._app = app
+        self._open: dict[asyncio.Timeout, str] = {}
+        self._is_stopping = False
+
+    def stop(self) -> None:
+        self._is_stopping = True
+        for limit, method in self._open.items():
+            _set_limit(limit, method)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        has_responded = False
+
+        async def send_and_note(message: Message) -> None:
+            nonlocal has_responded
+            has_responded = True
+            await send(message)
+
+        try:
+            async with asyncio.timeout(None) as limit:
+                self._open[limit] = scope["method"]
+                if self._is_stopping:
+                    _set_limit(limit, scope["method"])
+                try:
+                    await self._app(scope, receive, send_and_note)
+                finally:
+                    del self._open[limit]
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            if not has_responded:
+                problem = Problem(503, "UNAVAILABLE", "the server is stopping; repeat the request with the same key")
+                await problem.response()(scope, receive, send)
+
+
+def _set_limit(limit: asyncio.Timeout, method: str) -> None:
+    grace_s = 0 if method in ("GET", "HEAD") else GRACE_S
+    limit.reschedule(asyncio.get_running_loop().time() + grace_s)
