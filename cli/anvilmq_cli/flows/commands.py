@@ -154,6 +154,14 @@ async def run(
     template_version: Annotated[
         str | None, option("--template-version VERSION", "Start and retry the flow only under this version.")
     ] = None,
+    at: Annotated[
+        str | None,
+        option("--at TIME", "Date or time to use for $(run.time) and $(run.date). The run still starts now."),
+    ] = None,
+    time_zone: Annotated[
+        str | None,
+        option("--time-zone ZONE", "Time zone of $(run.date), and of --at if it has no UTC offset. Defaults to UTC."),
+    ] = None,
     dry_run: DryRun = False,
     wait: Wait = False,
 ) -> int:
@@ -166,6 +174,7 @@ async def run(
     from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
 
     headers, key = values.pairs("--header", header), values.key("--run-key", run_key)
+    run_time_ms = template_values.run_time_ms(at, time_zone)
     async with cli.admin() as admin:
         parameters_json = await template_values.for_run(cli, admin, template, param, params)
         request = RunFlowTemplateRequest(
@@ -175,6 +184,8 @@ async def run(
             headers=headers,
             dry_run=dry_run,
             version=template_version,
+            run_time_ms=run_time_ms,
+            time_zone=time_zone,
         )
         with template_values.errors_named_by_flag(param, params):
             response = await admin.run_flow_template(request)
@@ -308,7 +319,7 @@ async def list_flows(
     **flags: Unpack[PageFlags],
 ) -> None:
     """List flows, newest first."""
-    from anvilmq.tooling import flow_steps, run_parameters
+    from anvilmq.tooling import flow_steps, run_parameters, run_times
     from anvilmq_cli.flows import views
     from anvilmq_cli.input import times
     from anvilmq_proto.v1 import types_pb2
@@ -326,15 +337,18 @@ async def list_flows(
     if before is not None:
         request.created_before_at_ms = max(1, cli.now_ms() - times.duration_ms("--before", before))
     labels: dict[str, str] = {}
+    times_by_flow: dict[str, str] = {}
 
     async def list_page(request: ListFlowsRequest) -> ListFlowsResponse:
         page = await admin.list_flows(request)
         if cli.printer.format.is_table:
-            labels.update(run_parameters.labels(await run_parameters.fetch(admin, [job.job_id for job in page.roots])))
+            summaries = await run_parameters.fetch(admin, [job.job_id for job in page.roots])
+            labels.update(run_parameters.labels(summaries))
+            times_by_flow.update(run_times.by_flow(summaries))
         return page
 
     async with cli.admin() as admin:
-        listing = cli.printer.listing(views.roots(cli.now_ms(), labels))
+        listing = cli.printer.listing(views.roots(cli.now_ms(), labels, times_by_flow))
         await paging.print_pages(listing, flags, list_page, request, lambda page: page.roots)
 
 
@@ -352,6 +366,8 @@ async def get_flow(cli: Cli, flow_id: RootId) -> int:
         source = await admin.get_flow(GetFlowRequest(job_id=flow_id, depth=1, include_source=True))
     flow = response.flows[0]
     flow.template, flow.template_version = source.template, source.template_version
+    if source.HasField("run_time"):
+        flow.run_time.CopyFrom(source.run_time)
     flow.defaults.update(run_parameters.split(source.defaults_json))
     flow.parameters.update(run_parameters.split(source.parameters_json))
     cli.printer.one(flow, views.summary(cli.now_ms(), source.root.job))

@@ -7,10 +7,10 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from anvilmq.errors import CallError
-from anvilmq.tooling import proto_values
+from anvilmq.tooling import proto_values, run_times
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.flows import views
-from anvilmq_cli.input import values
+from anvilmq_cli.input import times, values
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 
 if TYPE_CHECKING:
@@ -57,7 +57,20 @@ def errors_named_by_flag(pairs: list[str] | None, params_json: str | None) -> It
             in_pairs = error.metadata.get("parameter") in values.pairs("--param", pairs)
             flag = "--param" if in_pairs or params_json is None else "--params"
             error.fields = {flag: problem.removeprefix("parameters_json: ")}
+        for field, flag in (("run_time_ms", "--at"), ("time_zone", "--time-zone")):
+            if field in error.fields:
+                error.fields = {flag: error.fields[field].removeprefix(f"{field}: ")}
         raise
+
+
+def run_time_ms(at: str | None, time_zone: str | None) -> int:
+    """Convert --at, or return 0 for the current time. Raises UsageError."""
+    moment = None if at is None else times.date_or_time("--at", at)
+    try:
+        return run_times.to_request_ms(moment, time_zone or "")
+    except run_times.InvalidOption as error:
+        flag = "--at" if error.option == "at" else "--time-zone"
+        raise UsageError(flag, error.problem) from None
 
 
 def print_tree(cli: Cli, root: FlowNode) -> None:

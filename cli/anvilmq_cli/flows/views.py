@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from anvilmq.tooling import flow_steps, job_reasons, proto_values, time_text
+from anvilmq.tooling import flow_steps, job_reasons, proto_values, run_times, time_text
 from anvilmq_cli.flows import graph_views
 from anvilmq_cli.output import job_views
 from anvilmq_cli.output.printer import View
@@ -45,6 +45,7 @@ def summary(now_ms: int, root: types.Job) -> View[flows.FlowSummary]:
             ("Id", flow.flow_id),
             ("Template", flow.template),
             ("Version", flow.template_version),
+            ("For", run_times.describe(flow.run_time)),
             ("Parameters", _parameters_text(flow)),
             ("State", _state_text(flow)),
             ("Reason", job_views.reason_text(flow)),
@@ -59,8 +60,8 @@ def summary(now_ms: int, root: types.Job) -> View[flows.FlowSummary]:
     )
 
 
-def roots(now_ms: int, parameters: Mapping[str, str]) -> View[types.Job]:
-    """Return the view for `flow list`, which shows each flow's root job and its `parameters` by flow ID."""
+def roots(now_ms: int, parameters: Mapping[str, str], times: Mapping[str, str]) -> View[types.Job]:
+    """Return the view for `flow list`, which shows each flow's root job. The mappings are by flow ID."""
     return View(
         columns=(
             Column("ID", lambda job: job.job_id),
@@ -68,6 +69,7 @@ def roots(now_ms: int, parameters: Mapping[str, str]) -> View[types.Job]:
             Column("NAME", lambda job: job.name),
             Column("STATE", _state_text),
             Column("AGE", lambda job: time_text.age(job.created_at_ms, now_ms)),
+            Column("FOR", lambda job: times.get(job.job_id, "")),
             Column("PARAMETERS", lambda job: parameters.get(job.job_id, "")),
             Column("PENDING", lambda job: str(job.pending_children or ""), wide=True),
             Column("REASON", lambda job: proto_values.enum_label(types.FinishReason, job.finish_reason), wide=True),

@@ -50,6 +50,7 @@ def view(now_ms: int) -> View[types.Job]:
             Column("WORKER", lambda job: job.worker_id, wide=True),
             Column("KEY", lambda job: job.idempotency_key, wide=True),
             Column("SCHEDULE", lambda job: job.scheduler, wide=True),
+            Column("TICK", lambda job: time_text.iso(job.tick_at_ms), wide=True),
             Column("LABELS", lambda job: _pairs(job.labels), wide=True),
             Column("ERROR", lambda job: job.last_error.partition("\n")[0], wide=True),
         ),

@@ -7,7 +7,7 @@ import * as internal from "./common/internal";
 import { toBrokerName } from "./common/names";
 import { toJson, type Untyped } from "./common/payloads";
 import { checkTelemetry, injectContext, type Telemetry } from "./common/telemetry";
-import { anyObject, anything, array, integer, shape, text, textMap } from "./common/validation";
+import { anyObject, anything, array, date, integer, shape, text, textMap } from "./common/validation";
 import * as api from "./generated/api";
 import { type Approval, listApprovals } from "./graphs/approvals";
 import { Graph } from "./graphs/graph";
@@ -25,6 +25,7 @@ import {
   toRoot,
 } from "./producer/flow-nodes";
 import { FlowWriter, type StoredNode } from "./producer/flows";
+import { toTimestamp } from "./producer/job-options";
 import { fromScheduler, type JobScheduler, POLICIES, type RepeatOptions, toSchedule } from "./producer/schedulers";
 import { type FlowQuery, readFlow } from "./queries/flows";
 import { Connection } from "./transport/connection";
@@ -121,19 +122,22 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     return outcome !== api.UpsertOutcome.UNCHANGED;
   }
 
-  /** Starts a flow from a stored template. Repeating a `runKey` with the same parameters returns the existing flow. */
+  /** Starts a flow from a stored template. Repeating a `runKey` with the same parameters returns the existing flow.
+   * `at` and `timeZone` replace the current time and UTC as the source of `templateRun.time` and `templateRun.date`. */
   async runTemplate<Result = Untyped>(
     name: string,
     params: Record<string, unknown> = {},
-    options: { runKey?: string; headers?: Record<string, string> } = {},
+    options: { runKey?: string; headers?: Record<string, string>; at?: Date | number; timeZone?: string } = {},
   ): Promise<GraphRun<Result>> {
     text(name, "name");
     anyObject(params, "params");
-    shape({ runKey: text, headers: textMap })(options, "options");
+    shape({ runKey: text, headers: textMap, at: date, timeZone: text })(options, "options");
+    const time = { runTimeMs: toTimestamp(options.at), timeZone: options.timeZone };
+    if (time.runTimeMs || time.timeZone) await this[internal.connection].require("run_times");
     const runKey = options.runKey ?? `anvilmq:${randomUUID()}`;
     const request = { template: name, parametersJson: toJson(params, "params"), runKey, headers: options.headers };
     injectContext(this.#options.telemetry, [request]);
-    return this.getGraph((await this[internal.connection].call("RunFlowTemplate", request)).flowId);
+    return this.getGraph((await this[internal.connection].call("RunFlowTemplate", { ...request, ...time })).flowId);
   }
 
   /** Creates or replaces a scheduler that runs a stored template. Its ID must differ from those of job schedulers. */

@@ -283,3 +283,14 @@ test("any joins branches if their results are optional", async (t) => {
   graph.step("join", { queueName, when: { any } });
   assert.deepEqual(await (await flows.addGraph(graph)).waitUntilFinished(), { join: "join" });
 });
+
+test("a template runs for a chosen time and time zone", async (t) => {
+  const { queueName, flows, work } = setup(t);
+  work(async (job) => job.data);
+  const graph = new Graph("daily");
+  graph.step("echo", { queueName, data: [templateRun.time, templateRun.date] });
+  await flows.storeTemplate(queueName, graph);
+  const run = await flows.runTemplate(queueName, {}, { at: new Date("2019-12-24T23:30:00Z"), timeZone: "Asia/Tokyo" });
+  assert.deepEqual(await run.waitUntilFinished(), { echo: ["2019-12-24T23:30:00.000Z", "2019-12-25"] });
+  await assert.rejects(flows.runTemplate(queueName, {}, { at: new Date("soon") }), /options\.at/);
+});

@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import json
 import secrets
-from typing import NamedTuple
+from contextlib import suppress
+from datetime import datetime
+from typing import Final, NamedTuple
 
 import msgspec
 from starlette.responses import RedirectResponse, Response
 
 from anvilmq import errors
-from anvilmq.tooling import run_parameters
+from anvilmq.tooling import run_parameters, run_times
 from anvilmq_dashboard.presentation.formats import enum_field, shorten
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import flow_template_service_pb2 as template_api
+from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
+
+_TIME_INPUTS: Final = {"run_time_ms": "at", "time_zone": "time_zone"}
+"""The form's input for each field of the request."""
 
 
 class Field(NamedTuple):
@@ -59,8 +65,12 @@ class Field(NamedTuple):
 
 
 async def show_form(context: Context) -> Response:
-    """Fill the form with the defaults, and with the parameters of the flow in the URL, if there is one."""
-    fields, earlier, notice = await _fields(context), {}, ""
+    """Fill the form with the defaults, and with the inputs of the flow in the URL, if there is one."""
+    fields = await _fields(context)
+    earlier: dict[str, str] = {}
+    time_inputs: dict[str, str] = {}
+    notice = ""
+    time_notice = ""
     if flow_id := context.param("flow"):
         flow = await context.admin.get_flow(flow_api.GetFlowRequest(job_id=flow_id, depth=1, include_source=True))
         defaults = run_parameters.split(flow.defaults_json)
@@ -69,11 +79,69 @@ async def show_form(context: Context) -> Response:
             notice = "The parameters of that run were not recorded, so these are the defaults."
         else:
             notice = _describe_changes(fields, earlier, defaults, is_recorded=bool(flow.defaults_json))
+        time_inputs, time_notice = await _repeat_time(context, flow)
     form = {
         field.name: field.to_text(earlier.get(field.parameter.name, field.parameter.default_json)) for field in fields
     }
     form["run_key"] = _new_run_key()
-    return context.render("run.html", fields=fields, form=form, problems={}, notice=notice)
+    return _render(context, fields, form | time_inputs, notice=notice, time_notice=time_notice)
+
+
+def _render(
+    context: Context,
+    fields: list[Field],
+    form: dict[str, str],
+    *,
+    problems: dict[str, str] | None = None,
+    notice: str = "",
+    time_notice: str = "",
+    status: int = 200,
+) -> Response:
+    """Show the form. `problems` are by the name of an input."""
+    return context.render(
+        "run.html",
+        status=status,
+        fields=fields,
+        form=form,
+        problems=problems or {},
+        notice=notice,
+        time_notice=time_notice,
+        has_run_times="run_times" in context.info.features,
+    )
+
+
+async def _repeat_time(context: Context, flow: flow_api.GetFlowResponse) -> tuple[dict[str, str], str]:
+    """Return the inputs that repeat the time of a run, and a sentence that names its date."""
+    run_time = flow.run_time
+    if not run_time.at_ms:
+        return {}, "This broker is too old to repeat a run's time, so the new run is for today."
+    warning = ""
+    if not run_time.time_zone:
+        run_time.time_zone = await _scheduler_zone(context, flow.root.job.scheduler)
+        warning = " That run did not record its time zone, so check the one below."
+    local = run_times.local_time(run_time)
+    precision = "milliseconds" if local.microsecond else "seconds"
+    inputs = {"at": local.isoformat(timespec=precision), "time_zone": run_time.time_zone}
+    date = run_time.date or local.date().isoformat()
+    return inputs, f"That run was for {date}, and so is the new one unless you change its time.{warning}"
+
+
+async def _scheduler_zone(context: Context, name: str) -> str:
+    with suppress(errors.NotFound, errors.PermissionDenied):
+        response = await context.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name=name))
+        return response.scheduler.spec.schedule.time_zone
+    return ""
+
+
+def _run_time_ms(text: str, time_zone: str) -> int:
+    """Convert the form's time. Raises InvalidOption."""
+    if not text:
+        return 0
+    try:
+        at = datetime.fromisoformat(text)
+    except ValueError:
+        raise run_times.InvalidOption("at", "enter a date or a time, such as 2030-01-31 or 2030-01-31T09:30") from None
+    return run_times.to_request_ms(at if len(text) > len("YYYY-MM-DD") else at.date(), time_zone)
 
 
 def _describe_changes(fields: list[Field], used: dict[str, str], defaults: dict[str, str], *, is_recorded: bool) -> str:
@@ -102,12 +170,19 @@ async def start(context: Context) -> Response:
             text = form.setdefault(field.name, field.to_text(field.parameter.default_json))
             values[field.parameter.name] = field.to_json(text)
         except ValueError as error:
-            problems[field.parameter.name] = str(error)
+            problems[field.name] = str(error)
+    time_zone = form.get("time_zone", "").strip()
+    try:
+        run_time_ms = _run_time_ms(form.get("at", "").strip(), time_zone)
+    except run_times.InvalidOption as error:
+        problems[error.option] = error.problem
     if not problems:
         request = template_api.RunFlowTemplateRequest(
             template=context.param("name"),
             parameters_json=msgspec.json.encode(values).decode(),
             run_key=form.get("run_key"),
+            run_time_ms=run_time_ms,
+            time_zone=time_zone,
         )
         try:
             return RedirectResponse(f"/flows/{(await context.admin.run_flow_template(request)).flow_id}", 303)
@@ -115,10 +190,15 @@ async def start(context: Context) -> Response:
             notice = "This form has already started a run with other values. Submit it again to start another run."
             form["run_key"] = _new_run_key()
         except errors.InvalidArgument as error:
-            if (name := error.metadata.get("parameter", "")) not in values:
+            name = error.metadata.get("parameter", "")
+            request_field = error.metadata.get("field", "")
+            if name in values:
+                problems[f"param-{name}"] = error.message.removeprefix("parameters_json: ")
+            elif request_field in _TIME_INPUTS:
+                problems[_TIME_INPUTS[request_field]] = error.message.removeprefix(f"{request_field}: ")
+            else:
                 raise
-            problems[name] = error.message.removeprefix("parameters_json: ")
-    return context.render("run.html", status=400, fields=fields, form=form, problems=problems, notice=notice)
+    return _render(context, fields, form, problems=problems, notice=notice, status=400)
 
 
 def _new_run_key() -> str:

@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from anvilmq import errors
 from anvilmq.manifests import export
-from anvilmq.tooling import flow_steps, run_parameters, yaml_text
+from anvilmq.tooling import flow_steps, run_parameters, run_times, yaml_text
 from anvilmq_dashboard.presentation import step_graph, template_steps
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
@@ -46,13 +46,15 @@ async def show(context: Context) -> Response:
         with suppress(errors.NotFound):
             runs.append((await context.admin.get_flow(request)).root)
     steps = flow_steps.in_running_order(template_steps.unstarted(template.root))
+    summaries = await run_parameters.fetch(context.admin, [run.job.job_id for run in runs])
     return context.render(
         "template.html",
         definition=template,
         can_run=await can_run(context, template.name),
         drawing=step_graph.lay_out(steps),
         runs=runs,
-        labels=run_parameters.labels(await run_parameters.fetch(context.admin, [run.job.job_id for run in runs])),
+        labels=run_parameters.labels(summaries),
+        times=run_times.by_flow(summaries),
         grid=template_steps.grid(steps[:_MAX_CELLS], runs, context.info.now_at_ms),
         schedules=await _schedulers(context, template.name),
         yaml=_manifest(template),

@@ -7,8 +7,8 @@ from typing import Final
 
 from starlette.responses import Response
 
-from anvilmq.tooling import flow_steps, proto_values, run_parameters
-from anvilmq_dashboard.pages import flow_templates, lookups, run_details
+from anvilmq.tooling import flow_steps, proto_values, run_parameters, run_times
+from anvilmq_dashboard.pages import lookups, run_details
 from anvilmq_dashboard.presentation import flow_graph, step_graph
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
@@ -36,7 +36,9 @@ async def index(context: Context) -> Response:
     page, queues = await asyncio.gather(context.admin.list_flows(request), lookups.list_queues(context))
     flows = await run_parameters.fetch(context.admin, [root.job_id for root in page.roots])
     counts, labels = {flow.flow_id: flow.counts for flow in flows}, run_parameters.labels(flows)
-    return context.render("flows.html", page=page, counts=counts, labels=labels, queues=queues.queues)
+    return context.render(
+        "flows.html", page=page, counts=counts, labels=labels, times=run_times.by_flow(flows), queues=queues.queues
+    )
 
 
 async def approvals(context: Context) -> Response:
@@ -52,20 +54,14 @@ async def show(context: Context) -> Response:
     flow = await context.admin.get_flow(
         flow_api.GetFlowRequest(job_id=context.param("id"), depth=30, max_children=1_000, include_source=True)
     )
-    is_finished = flow.root.job.finished_at_ms and not flow.root.job.parent_ids
-    source = (flow.template, bool(is_finished) and await flow_templates.can_run(context, flow.template))
-    defaults = run_parameters.split(flow.defaults_json)
-    parameters = run_parameters.split(flow.parameters_json) | {f"{name} (default)": defaults[name] for name in defaults}
     run = await run_details.load(context, flow)
     if flow_steps.is_graph(flow.root) or flow.root.step.kind == flow_api.STEP_KIND_FOR_EACH:
-        return await _show_graph(context, flow.root, source, parameters, run)
+        return await _show_graph(context, flow.root, run)
     nodes = list(proto_values.walk(flow.root))
     failed = (node.job for node in nodes if node.job.state == types.JOB_STATE_FAILED)
     return context.render(
         "flow.html",
         run=run,
-        parameters=parameters,
-        source=source,
         graph=flow_graph.lay_out(flow.root),
         counts=flow.counts,
         timeline=flow_graph.timeline(flow.root, context.info.now_at_ms),
@@ -90,13 +86,7 @@ async def log(context: Context) -> Response:
     return context.render("flow_log.html", flow_id=flow_id, page=page, logs=logs)
 
 
-async def _show_graph(
-    context: Context,
-    root: flow_api.FlowTree,
-    source: tuple[str, bool],
-    parameters: dict[str, str],
-    run: run_details.RunDetails,
-) -> Response:
+async def _show_graph(context: Context, root: flow_api.FlowTree, run: run_details.RunDetails) -> Response:
     if root.truncated:
         # Items may have displaced some of the steps.
         request = flow_api.GetFlowRequest(job_id=root.job.job_id, depth=2, max_children=1_000)
@@ -106,8 +96,6 @@ async def _show_graph(
     return context.render(
         "graph.html",
         run=run,
-        parameters=parameters,
-        source=source,
         root=root.job,
         steps=steps,
         top=top,

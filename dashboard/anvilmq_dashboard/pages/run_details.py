@@ -7,7 +7,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq.tooling import proto_values
+from anvilmq.tooling import proto_values, run_parameters, run_times
+from anvilmq_dashboard.pages import flow_templates
 from anvilmq_dashboard.web.context import Context
 from anvilmq_dashboard.web.step_paths import step_path
 from anvilmq_proto.v1 import job_service_pb2 as job_api
@@ -24,9 +25,19 @@ class Log(NamedTuple):
 
 
 class RunDetails(NamedTuple):
-    """`root` includes the result, and `logs` are those of the first failed jobs."""
+    """What a flow's page shows beside its steps.
+
+    Attributes:
+        root: The job at the top of the page, with its result.
+        time: The time that the run is for, as text.
+        logs: The logs of the first failed jobs.
+    """
 
     root: types.Job
+    template: str
+    can_run_again: bool
+    time: str
+    parameters: dict[str, str]
     started_at_ms: int
     version: str
     lacks_defaults: bool
@@ -38,10 +49,25 @@ async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
     if root.state == types.JOB_STATE_COMPLETED:
         root = (await context.admin.get_job(job_api.GetJobRequest(job_id=root.job_id))).job
     failed = [job for job in jobs if job.state == types.JOB_STATE_FAILED and job.starts]
+    # The log that explains the failure comes first, before those of optional steps and of clean-up.
+    secondary = {node.job.job_id for node in proto_values.walk(flow.root) if node.step.optional or node.step.cleanup}
+    failed.sort(key=lambda job: (job.job_id != root.caused_by_job_id, job.job_id in secondary))
     started_at_ms = min((job.started_at_ms for job in jobs if job.started_at_ms), default=0)
     lacks_defaults = bool(flow.template and not flow.defaults_json)
     failed_logs = await logs(context, failed[:_MAX_FAILED_LOGS], known=jobs)
-    return RunDetails(root, started_at_ms, flow.template_version, lacks_defaults, failed_logs)
+    is_finished_run = bool(root.finished_at_ms) and not root.parent_ids
+    defaults = {f"{name} (default)": value for name, value in run_parameters.split(flow.defaults_json).items()}
+    return RunDetails(
+        root=root,
+        template=flow.template,
+        can_run_again=is_finished_run and await flow_templates.can_run(context, flow.template),
+        time=run_times.describe(flow.run_time),
+        parameters=run_parameters.split(flow.parameters_json) | defaults,
+        started_at_ms=started_at_ms,
+        version=flow.template_version,
+        lacks_defaults=lacks_defaults,
+        logs=failed_logs,
+    )
 
 
 async def logs(context: Context, jobs: Sequence[types.Job], known: Iterable[types.Job] = ()) -> list[Log]:

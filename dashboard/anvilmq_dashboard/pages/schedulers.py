@@ -10,9 +10,11 @@ from typing import Final, NamedTuple
 from starlette.responses import Response
 
 from anvilmq import errors
+from anvilmq.tooling import run_parameters, run_times
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
 from anvilmq_proto.v1 import types_pb2 as types
+from anvilmq_proto.v1.flow_service_pb2 import RunTime
 
 _PAGE_SIZE: Final = 20
 _UPCOMING_RUNS: Final = 5
@@ -34,7 +36,16 @@ async def index(context: Context) -> Response:
 
 
 async def show(context: Context) -> Response:
-    return context.render("scheduler.html", **(await _load(context, context.param("name")))._asdict())
+    details = await _load(context, context.param("name"))
+    return context.render("scheduler.html", **details._asdict(), times=await _run_times(context, details))
+
+
+async def _run_times(context: Context, details: Details) -> dict[str, str]:
+    """Describe the time of each run. A flow records its time zone, and a single job is shown in the schedule's."""
+    time_zone = details.scheduler.spec.schedule.time_zone
+    times = {run.job_id: run_times.describe(RunTime(at_ms=run.tick_at_ms, time_zone=time_zone)) for run in details.runs}
+    flows = await run_parameters.fetch(context.admin, [run.job_id for run in details.runs if run.flow_id])
+    return times | run_times.by_flow(flow for flow in flows if flow.run_time.time_zone)
 
 
 async def _load_if_exists(context: Context, name: str) -> Details | None:

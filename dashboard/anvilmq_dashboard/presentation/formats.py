@@ -12,9 +12,10 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from anvilmq.tooling import flow_steps, proto_values, time_text
+from anvilmq.tooling import flow_steps, proto_values, run_times, time_text
 from anvilmq.tooling.pod_progress import pod_name
 from anvilmq_proto.v1 import types_pb2 as types
+from anvilmq_proto.v1.flow_service_pb2 import RunTime
 
 STATES: Final = proto_values.enum_values(types.JobState)
 _PREVIEW_LENGTH: Final = 32_768
@@ -153,6 +154,7 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "state": state_name,
     "strip_colours": strip_colours,
     "sum_counts": sum_counts,
+    "tick": lambda job: run_times.describe(RunTime(at_ms=job.tick_at_ms)),
 }
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import date
 from itertools import islice
 from typing import Any, Literal, TypeVar, cast, overload
 
@@ -190,6 +191,8 @@ class FlowCalls(AppConnection):
         *,
         run_key: str | None = None,
         headers: Mapping[str, str] | None = None,
+        at: date | None = None,
+        time_zone: str = "",
     ) -> FlowHandle[Any]:
         """Start a flow from a stored template.
 
@@ -201,6 +204,9 @@ class FlowCalls(AppConnection):
             run_key: An idempotency key of up to 120 bytes. Repeating the call with the same key and parameters returns
                 the existing flow.
             headers: Headers to set on every job in the flow.
+            at: The date or datetime to use for `$(run.time)` and `$(run.date)`, instead of the current time. The run
+                still starts at once. A date, or a datetime without an offset, is in `time_zone`.
+            time_zone: The IANA name of the time zone of `$(run.date)`. Defaults to UTC.
 
         Returns:
             A handle to the flow.
@@ -208,9 +214,9 @@ class FlowCalls(AppConnection):
         Raises:
             TemplateNotFound: The template does not exist.
             ParameterInvalid: A parameter is missing, unknown or of the wrong type.
-            IdempotencyKeyReused: The run key was used with different parameters.
+            IdempotencyKeyReused: The run key was used with different parameters, or for another time.
         """
-        return await drive(self._run_template(name, parameters, run_key, headers))
+        return await drive(self._run_template(name, parameters, run_key, headers, at, time_zone))
 
     def run_template_sync(
         self,
@@ -219,10 +225,12 @@ class FlowCalls(AppConnection):
         *,
         run_key: str | None = None,
         headers: Mapping[str, str] | None = None,
+        at: date | None = None,
+        time_zone: str = "",
     ) -> FlowHandle[Any]:
         """Blocking version of `run_template`, for code that is not running in an event loop."""
         forbid_on_loop("run_template")
-        return drive_sync(self._run_template(name, parameters, run_key, headers))
+        return drive_sync(self._run_template(name, parameters, run_key, headers, at, time_zone))
 
     @overload
     def flow(self, root: JobRef[Any, R], flow_id: str) -> FlowHandle[R]: ...
@@ -288,11 +296,19 @@ class FlowCalls(AppConnection):
         return self._merge_result(under, children, response)
 
     def _run_template(
-        self, name: str, parameters: Mapping[str, Any] | None, run_key: str | None, headers: Mapping[str, str] | None
+        self,
+        name: str,
+        parameters: Mapping[str, Any] | None,
+        run_key: str | None,
+        headers: Mapping[str, str] | None,
+        at: date | None,
+        time_zone: str,
     ) -> Routine[FlowHandle[Any]]:
         with enqueuing(self.middleware, "run_template", ()) as (call, _):
             headers = {**call.headers, **(headers or {})}
-            root, existing = yield self.client.run(flow_calls.run_template, name, parameters, run_key, headers)
+            root, existing = yield self.client.run(
+                flow_calls.run_template, name, parameters, run_key, headers, at, time_zone
+            )
             call.job_ids = [root.job_id]
         return FlowHandle(self._ref_of(root), root.job_id, existing=existing)
 

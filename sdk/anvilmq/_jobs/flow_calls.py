@@ -6,6 +6,7 @@ import functools
 import logging
 import secrets
 from collections.abc import Mapping, Sequence
+from datetime import date
 from typing import Any, Final, NamedTuple, Protocol, cast, runtime_checkable
 
 import msgspec
@@ -19,7 +20,7 @@ from anvilmq._transport import features
 from anvilmq.admin import Admin
 from anvilmq.handles import get_job
 from anvilmq.options import check_run_key
-from anvilmq.tooling import job_reasons, proto_values
+from anvilmq.tooling import job_reasons, proto_values, run_times
 from anvilmq.tooling.paging import all_pages
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
@@ -102,7 +103,13 @@ async def _check_features(client: Client, request: Message, timeout_s: float) ->
 
 
 async def run_template(
-    client: Client, name: str, params: Mapping[str, Any] | None, run_key: str | None, headers: Mapping[str, str] | None
+    client: Client,
+    name: str,
+    params: Mapping[str, Any] | None,
+    run_key: str | None,
+    headers: Mapping[str, str] | None,
+    at: date | None = None,
+    time_zone: str = "",
 ) -> tuple[types_pb2.Job, bool]:
     """Run a template. Return the root job and whether the flow already existed."""
     check_run_key(run_key)
@@ -111,7 +118,11 @@ async def run_template(
         parameters_json=msgspec.json.encode(dict(params or {})).decode(),
         run_key=run_key or f"{_GENERATED_KEY_PREFIX}{secrets.token_hex(16)}",
         headers=headers or {},
+        run_time_ms=run_times.to_request_ms(at, time_zone),
+        time_zone=time_zone,
     )
+    if needed := features.of_message(request):
+        await client.require(needed, FLOW_TIMEOUT_S)
     response = await client.call(templates.RunFlowTemplateResponse, request, timeout_s=FLOW_TIMEOUT_S)
     return await get_job(client, response.flow_id), response.existing and run_key is not None
 

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from datetime import UTC, date, datetime, time, timedelta, tzinfo
+from datetime import UTC, date, datetime
 from typing import Final
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import msgspec
 
 from anvilmq import errors
-from anvilmq.tooling import proto_values, time_text
+from anvilmq.tooling import proto_values, run_times, time_text
+from anvilmq.tooling.run_times import InvalidOption as InvalidOption  # noqa: PLC0414
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -24,20 +24,10 @@ MAX_PARALLEL: Final = 100
 MAX_RUN_KEY_BYTES: Final = 80
 """Leaves room for the tick within the broker's limit on run keys."""
 _PREVIEW_PAGE_SIZE: Final = 100
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 Preview = Callable[[pb.PreviewScheduleRequest], Awaitable[pb.PreviewScheduleResponse]]
 Trigger = Callable[[pb.TriggerSchedulerRequest], Awaitable[pb.TriggerSchedulerResponse]]
 Wait = Callable[[str], Awaitable[types_pb2.Job]]
-
-
-class InvalidOption(ValueError):
-    """The argument of `Anvil.backfill` that is named by `option` is invalid."""
-
-    def __init__(self, option: str, problem: str) -> None:
-        super().__init__(f"{option}: {problem}")
-        self.option = option
-        self.problem = problem
 
 
 class BackfillRun(msgspec.Struct, frozen=True):
@@ -67,8 +57,8 @@ async def plan(
     Raises:
         InvalidOption: The range is invalid or contains too many ticks.
     """
-    start_ms = _to_ms("start", start, schedule.time_zone)
-    end_ms = now_ms if end is None else _to_ms("end", end, schedule.time_zone)
+    start_ms = run_times.to_ms("start", start, schedule.time_zone)
+    end_ms = now_ms if end is None else run_times.to_ms("end", end, schedule.time_zone)
     if start_ms >= now_ms:
         raise InvalidOption("start", f"must be in the past, got {start.isoformat()}")
     if end is not None and end_ms <= start_ms:
@@ -148,7 +138,7 @@ class Backfill:
 
     def request(self, run: BackfillRun) -> pb.TriggerSchedulerRequest:
         """Return the request that starts a run, or finds it if an earlier backfill has started it."""
-        tick_ms = _unix_ms(run.tick_at)
+        tick_ms = run_times.unix_ms(run.tick_at)
         # The broker finds recent manual runs by sorting their keys, so the time comes first.
         key = f"{time_text.iso(tick_ms)}/backfill/{self._run_key}"
         return pb.TriggerSchedulerRequest(name=self._scheduler, run_key=key, tick_at_ms=tick_ms)
@@ -161,35 +151,3 @@ async def _finish(run: BackfillRun, wait: Wait) -> BackfillRun:
         return msgspec.structs.replace(run, state="removed")
     state = proto_values.enum_name(types_pb2.JobState, job.state)
     return msgspec.structs.replace(run, state=state, message=job.finish_message)
-
-
-def _to_ms(option: str, bound: date, zone_name: str) -> int:
-    """Convert one end of a range. A date or a time without an offset is in the schedule's time zone."""
-    if not isinstance(bound, datetime):
-        # If a clock change skips or repeats midnight, this still resolves to the first moment of the day.
-        return _unix_ms(datetime.combine(bound, time.min, _zone(option, zone_name)))
-    if bound.tzinfo is not None:
-        return _unix_ms(bound)
-    local = bound.replace(tzinfo=_zone(option, zone_name))
-    if local.replace(fold=0).utcoffset() != local.replace(fold=1).utcoffset():
-        raise InvalidOption(
-            option,
-            f"a clock change in {zone_name} skips or repeats {bound.isoformat()}; "
-            f"add a UTC offset, as in {local.isoformat()}",
-        )
-    return _unix_ms(local)
-
-
-def _zone(option: str, name: str) -> tzinfo:
-    if name in {"", "UTC", "Etc/UTC"}:
-        return UTC
-    try:
-        return ZoneInfo(name)
-    except ZoneInfoNotFoundError as error:
-        raise InvalidOption(
-            option, f"this machine has no data for {name}; run `pip install tzdata` or give a time with a UTC offset"
-        ) from error
-
-
-def _unix_ms(moment: datetime) -> int:
-    return round((moment - _EPOCH) / timedelta(milliseconds=1))

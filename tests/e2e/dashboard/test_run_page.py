@@ -123,16 +123,30 @@ async def test_backfill_is_previewed_stopped_and_resumed(site, page):
     assert await states() == [types.JOB_STATE_COMPLETED] * 3
 
 
-async def test_wide_graph_can_be_fitted_to_the_window(site, page):
+async def test_wide_graph_fits_the_window_until_that_is_turned_off(site, page):
     steps = [graphs.step(f"s{index}", *([f"s{index - 1}"] if index else []), job=JOB) for index in range(9)]
     await page.set_viewport_size({"width": 1_440, "height": 900})
     await sign_in(page, f"/flows/{await add_flow(site, *steps)}")
     overflows = "graph => graph.scrollWidth > graph.clientWidth"
-    assert await page.locator(".graph").evaluate(overflows)
-    await page.get_by_label("Fit to window").check()
+    assert not await page.locator(".graph").evaluate(overflows)
+    await page.get_by_label("Fit to window").uncheck()
     await site.work("etl")
     await shows(page, "#steps", "Completed")
-    assert not await page.locator(".graph").evaluate(overflows)
+    assert await page.locator(".graph").evaluate(overflows)
+
+
+@pytest.mark.parametrize("shape", ["wide", "tall"])
+async def test_cause_graph_and_log_of_a_failed_run_fit_a_laptop(site, page, shape):
+    after = [[f"s{index - 1}"] if index and shape == "wide" else [] for index in range(9)]
+    flow_id = await add_flow(site, *(graphs.step(f"s{index}", *after[index], job=JOB) for index in range(9)))
+    await site.work("etl", error="Error: " + "no space " * 100)
+    await site.work("etl", 8)
+    await page.set_viewport_size({"width": 1_440, "height": 900})
+    await sign_in(page, f"/flows/{flow_id}")
+    # A short log would hide a layout that has no room for a long one.
+    await page.locator(".log ol").evaluate("lines => { lines.style.minHeight = '2000px' }")
+    for selector in ("#causes", ".graph", ".log"):
+        await expect(page.locator(selector)).to_be_in_viewport(ratio=1)
 
 
 async def test_run_with_a_thousand_jobs_keeps_focus_and_input_while_it_updates(site, page):

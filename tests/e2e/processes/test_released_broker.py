@@ -183,6 +183,7 @@ async def test_commands_work_or_name_the_broker(app, broker, tmp_path):
     run, commands = await failed_run(app, "commands"), Commands(broker.url, tmp_path)
     for line, subject in {
         f"flow retry {run.id} --done load --result 1": "marking a step as done",
+        "flow run commands --at 2019-12-24": "setting a run's time or time zone",
         "flow list --since 1h": "listing flows by time",
         "flow list --before 1h": "listing flows by time",
     }.items():

@@ -26,7 +26,7 @@ def test_list_prints_a_table_newest_first(shell, broker):
         f"{failed} images send failed 1 2m",
     ]
     header, _, row = shell.run("job list -o wide").lines
-    assert header.endswith("WORKER KEY SCHEDULE LABELS ERROR")
+    assert header.endswith("WORKER KEY SCHEDULE TICK LABELS ERROR")
     assert "attempts_exhausted" in row
     assert " tenant=42 " in row
 

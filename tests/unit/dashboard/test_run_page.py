@@ -1,5 +1,6 @@
 """The details and logs of a run, and the filters of the list of flows."""
 
+import json
 import re
 from html import unescape
 
@@ -8,7 +9,11 @@ import pytest
 from anvilmq_dashboard.presentation import log_links
 from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
+from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest, UpsertSchedulerRequest
 from anvilmq_proto.v1.types_pb2 import Job
+from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest
+from tests.support import graphs
+from tests.support.bundles import QUEUE
 from tests.support.dashboard_site import running_site
 from tests.support.sample_shop import spec
 
@@ -78,3 +83,55 @@ def test_link_escapes_its_values_and_keeps_other_braces():
 @pytest.mark.parametrize("url", ["javascript:alert(1)", "https://{pod}/", "https://logs.test{pod}", "/logs"])
 def test_viewer_needs_a_fixed_web_address(url):
     assert not log_links.PATTERN.fullmatch(url)
+
+
+async def claim_one(site):
+    """Wait for a job, because the broker expands a nested template after the run has started."""
+    request = ClaimJobsRequest(worker={"worker_id": "w"}, queues=[QUEUE], max_jobs=1, wait_ms=30_000)
+    (job,) = (await site.admin.claim_jobs(request)).deliveries
+    return job
+
+
+@pytest.fixture
+async def backfilled(site):
+    """The ID of a run for 08:30:00.250 on Christmas Day in Tokyo, whose only job is in a nested template."""
+    await site.store_template("inner", graphs.root(graphs.step("load", data=["$(run.time)", "$(run.date)"])))
+    await site.store_template("daily", graphs.root(graphs.step("nested", template="inner")))
+    schedule = {"cron": "30 8 1 1 *", "time_zone": "Asia/Tokyo"}
+    scheduler = {"name": "daily", "spec": {"schedule": schedule, "flow": {"template": "daily"}}}
+    await site.admin.upsert_scheduler(UpsertSchedulerRequest(scheduler=scheduler))
+    run = await site.admin.trigger_scheduler(
+        TriggerSchedulerRequest(name="daily", run_key="k", tick_at_ms=1_577_230_200_250)
+    )
+    await claim_one(site)
+    return run.flow_id
+
+
+async def test_time_of_a_run_is_shown_wherever_it_is_listed(site, backfilled):
+    for path in (f"/flows/{backfilled}", "/flows", "/scheduler?name=daily"):
+        assert "For 2019-12-25 08:30:00 Asia/Tokyo" in await site.read(path)
+    assert "For 2019-12-25" in await site.read("/template?name=daily")
+    assert "For 2019-12-24 23:30:00 UTC" in await site.read("/jobs?scheduler=daily")
+
+
+async def test_run_again_repeats_the_time_and_zone_in_nested_templates(site, backfilled):
+    dialog = (await site.http.post(f"/edit/run?name=daily&flow={backfilled}")).text
+    assert "That run was for 2019-12-25" in dialog
+    form = {name: unescape(value) for name, value in re.findall(r'name="(at|time_zone)" value="([^"]*)"', dialog)}
+    assert (await site.http.post("/save/run?name=daily", data=form)).status_code == 303
+    job = await claim_one(site)
+    assert json.loads(job.data) == ["2019-12-24T23:30:00.250Z", "2019-12-25"]
+
+
+@pytest.mark.parametrize(
+    ("form", "problem"),
+    [
+        ({"at": "yesterday"}, "Enter a date or a time"),
+        ({"at": "2019-12-24", "time_zone": "Mars"}, "Unknown time zone"),
+        ({"time_zone": "Mars"}, "Unknown time zone"),
+    ],
+)
+async def test_invalid_time_is_shown_in_the_form(site, backfilled, form, problem):
+    response = await site.http.post("/save/run?name=daily", data=form)
+    assert response.status_code == 400
+    assert problem in response.text

@@ -29,6 +29,7 @@ const FEATURES = {
   redrive: "redrive",
   retention_counts: "a count or false in removeOnComplete or removeOnFail",
   run_limits: "a template's concurrency",
+  run_times: "a run's time or time zone",
   strict_rate_limits: "a strict rate limit",
   worker_settings: "a worker's limiter, lockDuration or maxStalledCount",
 };

@@ -1,9 +1,11 @@
 """Conditions on numbers, lists of conditions, and the result that a graph declares."""
 
+from datetime import date
+
 import pytest
 
 from anvilmq import Graph, errors, testing
-from anvilmq.graphs import AnyOf, Step, Template, item, param, run_id
+from anvilmq.graphs import AnyOf, Step, Template, item, param, run_date, run_id, run_time
 from anvilmq_broker.gateway import features
 from tests.unit.sdk.flows.sample_jobs import Jobs
 
@@ -157,3 +159,14 @@ def test_condition_used_as_a_boolean_is_true_and_warns_at_the_caller(condition):
     with pytest.warns(RuntimeWarning, match=r"Use when=\[first, second\]") as caught:
         assert (condition and "second") == "second"
     assert [warning.filename for warning in caught] == [__file__]
+
+
+async def test_a_template_runs_for_a_chosen_day(jobs):
+    graph = Graph()
+    graph.step("echo", jobs.echo, [run_time, run_date])
+    async with testing.env(jobs.app):
+        await jobs.app.store_template("daily", graph)
+        flow = await jobs.app.run_template("daily", at=date(2019, 12, 24), time_zone="Asia/Tokyo")
+        assert await flow.result() == {"echo": ["2019-12-23T15:00:00.000Z", "2019-12-24"]}
+        with pytest.raises(ValueError, match="at: must be a date or a datetime, got str"):
+            await jobs.app.run_template("daily", at="2019-12-24")

@@ -1,0 +1,99 @@
+"""Converts and describes the time that a run is for."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
+from typing import Final
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
+
+from anvilmq_proto.v1.flow_service_pb2 import FlowSummary, RunTime
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+class InvalidOption(ValueError):
+    """The argument that is named by `option` is invalid."""
+
+    def __init__(self, option: str, problem: str) -> None:
+        super().__init__(f"{option}: {problem}")
+        self.option = option
+        self.problem = problem
+
+
+def to_request_ms(at: date | None, time_zone: str) -> int:
+    """Return the `run_time_ms` of a request, which is 0 for the current time.
+
+    Raises:
+        InvalidOption: The option `at` or `time_zone` is invalid.
+    """
+    if at is None:
+        return 0
+    if not isinstance(at, date):
+        raise InvalidOption("at", f"must be a date or a datetime, got {type(at).__name__}")
+    try:
+        _zone("time_zone", time_zone)
+    except InvalidOption:
+        # A machine without any zone data can still convert a time that has an offset.
+        if available_timezones():
+            problem = f"unknown time zone {time_zone!r}; use an IANA name, such as Europe/Berlin"
+            raise InvalidOption("time_zone", problem) from None
+    at_ms = to_ms("at", at, time_zone)
+    if at_ms <= 0:
+        raise InvalidOption("at", f"must be after 1970-01-01T00:00:00Z, got {at.isoformat()}")
+    return at_ms
+
+
+def local_time(run_time: RunTime) -> datetime:
+    """Return a run's time in its zone, or in UTC if that zone is not known here."""
+    try:
+        zone = _zone("time_zone", run_time.time_zone)
+    except InvalidOption:
+        zone = UTC
+    return (_EPOCH + timedelta(milliseconds=run_time.at_ms)).astimezone(zone)
+
+
+def describe(run_time: RunTime) -> str:
+    """Return text such as "2030-12-24 02:00:00 Europe/Berlin", or an empty string if the flow has no such time."""
+    if not run_time.at_ms:
+        return ""
+    local = local_time(run_time)
+    return f"{local:%Y-%m-%d %H:%M:%S} {local.tzinfo}"
+
+
+def by_flow(flows: Iterable[FlowSummary]) -> dict[str, str]:
+    """Describe the time of each flow, by its ID."""
+    return {flow.flow_id: describe(flow.run_time) for flow in flows}
+
+
+def to_ms(option: str, moment: date, zone_name: str) -> int:
+    """Convert to Unix milliseconds. A date, or a time without an offset, is in the named zone. Raises InvalidOption."""
+    if not isinstance(moment, datetime):
+        # If a clock change skips or repeats midnight, this still resolves to the first moment of the day.
+        return unix_ms(datetime.combine(moment, time.min, _zone(option, zone_name)))
+    if moment.tzinfo is not None:
+        return unix_ms(moment)
+    local = moment.replace(tzinfo=_zone(option, zone_name))
+    if local.replace(fold=0).utcoffset() != local.replace(fold=1).utcoffset():
+        raise InvalidOption(
+            option,
+            f"a clock change in {zone_name} skips or repeats {moment.isoformat()}; "
+            f"add a UTC offset, as in {local.isoformat()}",
+        )
+    return unix_ms(local)
+
+
+def _zone(option: str, name: str) -> tzinfo:
+    if name in {"", "UTC", "Etc/UTC"}:
+        return UTC
+    try:
+        return ZoneInfo(name)
+    except (ZoneInfoNotFoundError, ValueError, OSError) as error:
+        raise InvalidOption(
+            option, f"this machine has no data for {name}; run `pip install tzdata` or give a time with a UTC offset"
+        ) from error
+
+
+def unix_ms(moment: datetime) -> int:
+    """Convert a time that has a UTC offset."""
+    return round((moment - _EPOCH) / timedelta(milliseconds=1))
