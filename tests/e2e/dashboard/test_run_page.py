@@ -140,7 +140,8 @@ async def test_cause_graph_and_log_of_a_failed_run_fit_a_laptop(site, page, shap
     after = [[f"s{index - 1}"] if index and shape == "wide" else [] for index in range(9)]
     flow_id = await add_flow(site, *(graphs.step(f"s{index}", *after[index], job=JOB) for index in range(9)))
     await site.work("etl", error="Error: " + "no space " * 100)
-    await site.work("etl", 8)
+    if shape == "tall":
+        await site.work("etl", 8)
     await page.set_viewport_size({"width": 1_440, "height": 900})
     await sign_in(page, f"/flows/{flow_id}")
     # A short log would hide a layout that has no room for a long one.
