@@ -34,6 +34,8 @@ const EVENTS = `added waiting delayed waiting-children active progress completed
 
 export class Execution {
   readonly queue: Bull.Queue;
+  /** Resolves once the first call can be applied. */
+  readonly ready: Promise<unknown>;
   readonly #runs: Observation["runs"] = [];
   readonly #events: Observation["events"] = {};
   readonly #workerEvents: Observation["events"] = {};
@@ -53,8 +55,9 @@ export class Execution {
     private readonly leadMs: number,
   ) {
     this.queue = side.queue(queueName);
-    const events: EventEmitter = side.events(queueName);
-    for (const name of EVENTS) events.on(name, (event) => this.#onEvent(name, event));
+    const events = side.events(queueName);
+    this.ready = events.waitUntilReady();
+    for (const name of EVENTS) (events as EventEmitter).on(name, (event) => this.#onEvent(name, event));
   }
 
   get runCount(): number {
@@ -67,7 +70,7 @@ export class Execution {
       case "add":
         return void (await queue.add(call.job.name, call.job.data, call.job.opts));
       case "addBulk":
-        return void (await queue.addBulk(call.jobs));
+        return this.#addBulk(call.jobs);
       case "addFlow":
         return void (await this.side.flows.add(this.#toFlow(call.job)));
       case "upsert":
@@ -149,6 +152,14 @@ export class Execution {
 
   #toFlow({ children, ...job }: NewJob): Bull.FlowJob {
     return { ...job, queueName: this.queue.name, children: children?.map((child) => this.#toFlow(child)) };
+  }
+
+  /** BullMQ adds the jobs one by one, so a running worker would make their order a matter of timing. */
+  async #addBulk(jobs: NewJob[]): Promise<void> {
+    const worker = this.#isTakingJobs() ? this.#worker : undefined;
+    await worker?.pause();
+    await this.queue.addBulk(jobs);
+    await worker?.resume();
   }
 
   async #upsert({ id, repeat, start, data }: Upsert): Promise<void> {

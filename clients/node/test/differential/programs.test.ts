@@ -54,6 +54,7 @@ async function compare(t: TestContext, program: Call[]): Promise<void> {
   const [real, layer] = executions as [Execution, Execution];
   const applied: Call[] = [];
   try {
+    await Promise.all([real.ready, layer.ready]);
     for (const call of program) {
       const jobs = applied.flatMap(jobsOf);
       const skips = await Promise.all(DIFFERENCES.map((difference) => difference.skips?.(call, real, jobs)));

@@ -11,7 +11,7 @@ export interface Side {
   bullmq: typeof Bull;
   queue(name: string): Bull.Queue;
   worker(name: string, processor?: Bull.Processor | string | null, options?: Partial<Bull.WorkerOptions>): Bull.Worker;
-  /** Emits the queue's events from its first one. */
+  /** Emits every event of a new queue, once it is ready. */
   events(name: string): Bull.QueueEvents;
   flows: Bull.FlowProducer;
 }
@@ -23,6 +23,8 @@ export const SCALE = Number(process.env.DIFFERENTIAL_SCALE ?? 1);
 export function sides(t: TestContext): [real: Side, layer: Side] {
   const side = (module: string, connection: Bull.ConnectionOptions): Side => {
     const bullmq: typeof Bull = require(module);
+    // BullMQ can miss an event right after it connects. The broker would search the events of all queues for the first.
+    const lastEventId = connection === redis ? "0-0" : undefined;
     const clients: { close(): Promise<void>; waitUntilReady(): Promise<unknown> }[] = [];
     const track = <T extends (typeof clients)[number]>(client: T) => {
       clients.push(client);
@@ -37,7 +39,7 @@ export function sides(t: TestContext): [real: Side, layer: Side] {
       bullmq,
       queue: (name) => track(new bullmq.Queue(name, { connection })),
       worker: (name, processor, options) => track(new bullmq.Worker(name, processor, { ...options, connection })),
-      events: (name) => track(new bullmq.QueueEvents(name, { connection, lastEventId: "0-0" })),
+      events: (name) => track(new bullmq.QueueEvents(name, { connection, lastEventId })),
       flows: track(new bullmq.FlowProducer({ connection })),
     };
   };
