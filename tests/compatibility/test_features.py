@@ -21,6 +21,7 @@ SAFE_TO_IGNORE = {
     "FlowTemplate.last_run": "only the broker sets it",
     "GetFlowRequest.include_source": "the source is optional",
     "GetFlowRequest.node_only": "an older broker returns more",
+    "GetFlowRequest.subtree_only": "an older broker returns more",
     "GetJobRequest.queue": "it accompanies custom_id",
     "ListJobsRequest.include_previews": "previews are optional",
     **{f"LastRun.failed_{name}": "only the broker sets it" for name in ("count", "flow_id", "reason", "at_ms")},

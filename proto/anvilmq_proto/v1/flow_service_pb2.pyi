@@ -106,20 +106,22 @@ class AddFlowMergeResponse(_message.Message):
     def __init__(self, flow_id: _Optional[str] = ..., target_job_id: _Optional[str] = ..., target_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., children: _Optional[_Iterable[_Union[AddedNode, _Mapping]]] = ..., existing: bool = ...) -> None: ...
 
 class GetFlowRequest(_message.Message):
-    __slots__ = ("job_id", "from_root", "depth", "max_children", "include_source", "node_only")
+    __slots__ = ("job_id", "from_root", "depth", "max_children", "include_source", "node_only", "subtree_only")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     FROM_ROOT_FIELD_NUMBER: _ClassVar[int]
     DEPTH_FIELD_NUMBER: _ClassVar[int]
     MAX_CHILDREN_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_SOURCE_FIELD_NUMBER: _ClassVar[int]
     NODE_ONLY_FIELD_NUMBER: _ClassVar[int]
+    SUBTREE_ONLY_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     from_root: bool
     depth: int
     max_children: int
     include_source: bool
     node_only: bool
-    def __init__(self, job_id: _Optional[str] = ..., from_root: bool = ..., depth: _Optional[int] = ..., max_children: _Optional[int] = ..., include_source: bool = ..., node_only: bool = ...) -> None: ...
+    subtree_only: bool
+    def __init__(self, job_id: _Optional[str] = ..., from_root: bool = ..., depth: _Optional[int] = ..., max_children: _Optional[int] = ..., include_source: bool = ..., node_only: bool = ..., subtree_only: bool = ...) -> None: ...
 
 class FlowTree(_message.Message):
     __slots__ = ("job", "children", "truncated", "step", "item_json", "decision", "item_counts")

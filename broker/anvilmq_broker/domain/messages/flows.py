@@ -186,6 +186,7 @@ class GetFlow(msgspec.Struct, frozen=True, array_like=True, tag=61):
     allowed: list[str] | None = None
     include_source: bool = False
     node_only: bool = False
+    subtree_only: bool = False
 
 
 class FlowTree(Value, frozen=True):

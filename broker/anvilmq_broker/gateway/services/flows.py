@@ -167,7 +167,16 @@ async def get_flow(context: Context, call: Call, request: pb.GetFlowRequest) -> 
     depth = validate.number(request.depth, "depth", 0, MAX_DEPTH) or DEFAULT_DEPTH
     children = validate.number(request.max_children, "max_children", 0, MAX_CHILDREN) or DEFAULT_CHILDREN
     ref = await jobs.find_ref(context, call, request.job_id)
-    query = GetFlow(ref, request.from_root, depth, children, call.allowed, request.include_source, request.node_only)
+    query = GetFlow(
+        ref,
+        request.from_root,
+        depth,
+        children,
+        call.allowed,
+        request.include_source,
+        request.node_only,
+        request.subtree_only,
+    )
     result = await context.query(query, FlowFound)
     call.caller.require(call.scopes, result.root.job.queue)
     return pb.GetFlowResponse(

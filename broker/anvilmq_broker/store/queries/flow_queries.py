@@ -74,6 +74,8 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
         (record,) = records.summaries(cache, db, [(root or job).number])
         step = next((graph_rows.decode_info(info) for _, info in db.run("graph_step_info", record.number)), None)
         return FlowFound(FlowTree(record, step=step), {}, *source)
+    if query.subtree_only:
+        return FlowFound(_subtree(cache, db, query, (root or job).number), {}, *source)
     children: dict[int, list[tuple[int, str]]] = {}
     for child, parent, queue_id in sorted(db.run("flow_edges", job.flow.number)):
         children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))
@@ -83,6 +85,23 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
     tree = graph_queries.with_items(db, tree) if steps else tree
     tree = graph_queries.with_slot_waits(cache, db, tree, query.allowed) if cache.run_slot_watches else tree
     return FlowFound(step_details.add_to(db, tree, now_ms), _progress(db, [job.flow], now_ms)[job.flow].counts, *source)
+
+
+def _subtree(cache: Cache, db: Database, query: GetFlow, top: int) -> FlowTree:
+    """Read a job's descendants level by level, so that the cost does not depend on the rest of its flow."""
+    children: dict[int, list[tuple[int, str]]] = {}
+    numbers = [top]
+    level = [top]
+    # The children of the last level are read too, because they decide whether it is truncated.
+    for _ in range(query.depth):
+        for child, parent, queue_id in sorted(db.run_each("subtree_edges", level)):
+            children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))
+        level = [child for parent in level for child, _ in children.get(parent, ())[: query.max_children]]
+        if not level:
+            break
+        numbers += level
+    steps = {number: graph_rows.decode_info(info) for number, info in db.run_each("subtree_infos", numbers)}
+    return flow.build_tree(query, top, children, partial(records.summaries, cache, db), steps)
 
 
 def _source(cache: Cache, db: Database, root: JobRef, queue: str, allowed: list[str] | None) -> RunSource:

@@ -92,6 +92,12 @@ WITH RECURSIVE reached (id) AS (
 SELECT e.child_id, e.parent_id, e.key, p.traits & FLAG_OWNER
 FROM reached CROSS JOIN edges AS e ON e.child_id = reached.id CROSS JOIN jobs AS p ON p.id = e.parent_id;
 
+-- name: subtree_edges
+-- List the parent and queue of every child of several jobs.
+-- each: parent_id int
+SELECT e.child_id, e.parent_id, c.queue_id
+FROM rows CROSS JOIN edges AS e ON e.parent_id = :parent_id CROSS JOIN jobs AS c ON c.id = e.child_id;
+
 -- name: children_by_key
 -- Find children by their parents and keys.
 -- rows: parent_id int, key text

@@ -141,6 +141,11 @@ SELECT :flow_id FROM rows WHERE (
 -- params: job_id int
 SELECT name, info FROM graph_steps WHERE job_id = :job_id;
 
+-- name: subtree_infos
+-- Get the summaries of several steps.
+-- each: job_id int
+SELECT s.job_id, s.info FROM rows CROSS JOIN graph_steps AS s ON s.job_id = :job_id;
+
 -- name: export_graph_steps
 -- Export all steps.
 SELECT job_id, flow_id, graph_id, name, optional, cleanup, weight, info, definition, decision, cleanup_left_ms,

@@ -108,6 +108,20 @@ def test_single_node_equals_the_one_in_its_tree_and_is_read_without_the_rest_of_
         assert not {"flow_edges", "flow_states", "graph_infos", "item_states"} & set(statements)
 
 
+@pytest.mark.parametrize("limits", [{}, {"depth": 1}, {"depth": 2}, {"max_children": 1}])
+def test_subtree_equals_the_one_in_its_tree_and_is_read_without_the_rest_of_the_flow(store, statements, limits):
+    def outline(tree):
+        return tree.job, tree.step, tree.truncated, [outline(child) for child in tree.children]
+
+    flow = add_graph(store, step("each", for_each=["x", "y"]), finally_steps=[step("undo")])
+    for target in [flow.ref, flow["each"], flow["each/1"]]:
+        whole = store.query(GetFlow(target, **limits)).root
+        statements.clear()
+        subtree = store.query(GetFlow(target, subtree_only=True, **limits)).root
+        assert outline(subtree) == outline(whole)
+        assert not {"flow_edges", "flow_states", "graph_infos", "item_states"} & set(statements)
+
+
 def test_adding_flows_behind_a_backlog_checks_the_ready_queue_once(store, statements):
     tree = node("root", node("a", labels={"l": "v"}), node("b"))
     add_flow(store, tree)
