@@ -42,6 +42,11 @@ class KubeError(OperatorError):
         return self.code in (400, 422)
 
     @property
+    def is_throttled(self) -> bool:
+        """Whether the API server is overloaded, and asks for the request to be repeated later."""
+        return self.code == 429
+
+    @property
     def is_too_large(self) -> bool:
         """Whether the object exceeds a size limit of its schema, the API server or etcd."""
         return any(text in self.message for text in ("too large", "larger than max", "Too many:"))

@@ -6,12 +6,18 @@ from collections.abc import Sequence
 
 import msgspec
 
-from anvilmq.pods.attempt import FAILURE, AttemptId
+from anvilmq.outcomes import HandlerFailed
+from anvilmq.pods.attempt import DISRUPTION, FAILURE, VERDICT, AttemptId
 from anvilmq.pods.pod_status import Failure, container_state, failure, init_containers, is_finished, main_containers
 from anvilmq_operator import conditions
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.pods import Live
 from anvilmq_proto.v1 import types_pb2
+
+
+class _Verdict(msgspec.Struct, frozen=True):
+    reason: str
+    permanent: bool
 
 
 def is_current(attempt: AttemptId, job: types_pb2.Job) -> bool:
@@ -40,7 +46,8 @@ def is_complete(job: Live) -> bool:
 def is_under_way(job: Live, job_pods: Sequence[Live]) -> bool:
     """Return whether the Job and its pods are starting or running, so that there is nothing to decide yet."""
     is_ending = pods.is_deleting(job) or ending(job) is not None or exceeded_deadline(job)
-    return not (is_ending or any(pods.is_deleting(pod) or is_finished(pod) for pod in job_pods))
+    is_halted = bool(_annotation(job, VERDICT) or _annotation(job, DISRUPTION))
+    return not (is_ending or is_halted or any(pods.is_deleting(pod) or is_finished(pod) for pod in job_pods))
 
 
 def exceeded_deadline(job: Live) -> bool:
@@ -69,7 +76,8 @@ def running_problem(pod: Live, first: str = "") -> tuple[str, str] | None:
     if running and "terminated" in states.get(first, {}):
         return "SidecarRunning", (
             f"container {first} of pod {name} has succeeded, but {running[0]} is still running; "
-            "if it is a sidecar, move it to initContainers with restartPolicy: Always"
+            "if it is a sidecar, move it to initContainers with restartPolicy: Always; "
+            'for Linkerd\'s proxy, annotate the pod with config.beta.linkerd.io/proxy-enable-native-sidecar: "true"'
         )
     return None
 
@@ -113,15 +121,44 @@ def failure_record(pod: Live) -> str:
 def recorded_failure(job: Live) -> Failure | None:
     """Return the failure that a runner saw before the Job's pod was deleted."""
     try:
-        return msgspec.json.decode(job.get("metadata", {}).get("annotations", {}).get(FAILURE, ""), type=Failure)
+        return msgspec.json.decode(_annotation(job, FAILURE), type=Failure)
     except msgspec.DecodeError:
         return None
+
+
+def verdict_record(error: HandlerFailed) -> dict[str, str]:
+    """Return the annotation that `recorded_verdict` reads."""
+    return {VERDICT: msgspec.json.encode(_Verdict(error.reason, error.permanent)).decode()}
+
+
+def recorded_verdict(job: Live) -> HandlerFailed | None:
+    """Return the error for which a runner has ended the Job's attempt."""
+    try:
+        verdict = msgspec.json.decode(_annotation(job, VERDICT), type=_Verdict)
+    except msgspec.DecodeError:
+        return None
+    return HandlerFailed(verdict.reason, permanent=verdict.permanent)
+
+
+def has_failed(job: Live, job_pods: Sequence[Live]) -> bool:
+    """Return whether to report a recorded failure without waiting for Kubernetes to count it.
+
+    Kubernetes does not count a pod that fails just as its Job is suspended, and starts another one later.
+    """
+    will_be_counted = len(job_pods) == 1 and is_finished(job_pods[0]) and not pods.is_deleting(job_pods[0])
+    return recorded_failure(job) is not None and (ending(job) is not None or not will_be_counted)
+
+
+def _annotation(job: Live, name: str) -> str:
+    return str(job.get("metadata", {}).get("annotations", {}).get(name, ""))
 
 
 def disruption(job: Live, job_pods: Sequence[Live]) -> str:
     """Describe how the Job's pod was evicted, preempted or deleted before it had finished, or return ""."""
     if recorded_failure(job):
         return ""
+    if recorded := _annotation(job, DISRUPTION):
+        return recorded
     if not job_pods:
         return "the pod was deleted" if (ending(job) or {}).get("type") == "Failed" else ""
     pod = job_pods[-1]

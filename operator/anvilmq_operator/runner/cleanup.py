@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
@@ -18,11 +17,12 @@ from anvilmq.pods.attempt import AttemptId
 from anvilmq.pods.handlers import MANAGED_POOL, POOL_LABEL
 from anvilmq_operator import model
 from anvilmq_operator.clients.events import Events
-from anvilmq_operator.clock import SystemClock
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import attempts, pods
 from anvilmq_operator.plan.pods import Live
-from anvilmq_operator.runner.cluster import Cluster, wait_for
+from anvilmq_operator.runner.cluster import Cluster
+from anvilmq_operator.runner.failures import Failures
+from anvilmq_operator.runner.predecessors import Kind, Predecessor
 from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, system_service_pb2, types_pb2
 
 SWEEP_S: Final = 10.0
@@ -42,13 +42,14 @@ _log = structlog.get_logger("anvilmq.runner")
 class Cleaner:
     """Compares Jobs with the broker. A sweep depends on no earlier state, so it also catches up after a restart."""
 
-    def __init__(self, cluster: Cluster, app: Anvil) -> None:
+    def __init__(self, cluster: Cluster, app: Anvil, failures: Failures) -> None:
+        self._failures = failures
         self._cluster = cluster
         self._app = app
         self._due = asyncio.Event()
         self._succeeded: dict[str, float] = {}
         self._has_succeeded = asyncio.Event()
-        self._events = Events(cluster.kube, SystemClock(), cluster.pool.name)
+        self._events = Events(cluster.kube, cluster.clock, cluster.pool.name)
 
     def sweep_soon(self) -> None:
         """Start a sweep early, because an attempt has ended."""
@@ -56,17 +57,17 @@ class Cleaner:
 
     def retire_soon(self, name: str) -> None:
         """Retire a Job whose pod has succeeded, once it is complete. This takes fewer requests than a sweep."""
-        self._succeeded[name] = time.monotonic()
+        self._succeeded[name] = self._cluster.now()
         self._has_succeeded.set()
 
     async def retire(self) -> None:
         """Retire the Jobs that are passed to `retire_soon` in batches, until cancelled."""
         while True:
             # A Job is usually complete a second after its pod. Only the stragglers are left to the longer wait.
-            await wait_for(self._has_succeeded, SWEEP_S)
+            await self._cluster.wait_for(self._has_succeeded, SWEEP_S)
             if not self._succeeded:
                 continue
-            await asyncio.sleep(2 * _SETTLE_S * self._cluster.pace)
+            await self._cluster.clock.sleep(2 * _SETTLE_S * self._cluster.pace)
             try:
                 jobs = [job for job in await self._cluster.completed_jobs() if job["name"] in self._succeeded]
                 obsolete = await self._select(self._is_obsolete, jobs)
@@ -76,7 +77,7 @@ class Cleaner:
             except (KubeError, errors.AnvilError) as error:
                 _log.warning("sweep_failed", error=str(error))
                 self._succeeded.clear()
-            now = time.monotonic()
+            now = self._cluster.now()
             self._succeeded = {name: at for name, at in self._succeeded.items() if at > now - COMPLETION_S}
             if any(at > now - SWEEP_S for at in self._succeeded.values()):
                 self._has_succeeded.set()
@@ -88,13 +89,8 @@ class Cleaner:
                 await self._sweep_all(await self._cluster.jobs(self._cluster.own_selector, _UNREPORTED))
             except KubeError as error:
                 _log.warning("sweep_failed", error=str(error))
-            await wait_for(self._due, SWEEP_S * self._cluster.pace)
-            await asyncio.sleep(_SETTLE_S)
-
-    async def record_failure(self, pod: Live) -> None:
-        """If a pod has failed, say so on its Job. Its deletion would otherwise look like a disruption."""
-        if record := attempts.failure_record(pod):
-            await self._cluster.patch_job(pod["metadata"]["labels"][render.JOB_NAME], {}, {render.FAILURE: record})
+            await self._cluster.wait_for(self._due, SWEEP_S * self._cluster.pace)
+            await self._cluster.clock.sleep(_SETTLE_S)
 
     async def _sweep_all(self, jobs: Sequence[Mapping[str, Any]]) -> None:
         finished: list[tuple[Live, str]] = []
@@ -102,11 +98,9 @@ class Cleaner:
             await self._select(lambda metadata: self._sweep(metadata, finished), jobs)
         except errors.AnvilError as error:
             _log.warning("sweep_failed", error=str(error))
-            # Without a broker, the handlers lose their leases and stop following their pods.
-            names = {metadata["name"] for metadata in jobs}
+            # Without a broker, no attempt follows a Job, so nothing would notice that the watch has stopped.
             async for pod in self._cluster.failed_pods():
-                if pod["metadata"]["labels"].get(render.JOB_NAME) in names:
-                    await self.record_failure(pod)
+                self._failures.note(pod)
         await self._retire(finished)
 
     async def _sweep(self, metadata: Live, finished: list[tuple[Live, str]]) -> None:
@@ -126,8 +120,7 @@ class Cleaner:
         selected: list[Live] = []
 
         async def apply(metadata: Live) -> None:
-            # Clean-up has as many turns as one queue, so that neither starves the other.
-            async with self._cluster.turns[""]:
+            async with self._cluster.cleanup_turns:
                 try:
                     if await action(metadata):
                         selected.append(metadata)
@@ -142,31 +135,33 @@ class Cleaner:
             raise group.exceptions[0] from None
         return selected
 
-    async def predecessors(self, selectors: Sequence[str], scheduler: str | None) -> list[Live]:
-        """Stop the ended attempts that match one of the label selectors, and return their unfinished pods.
+    async def stop_ended(self, predecessors: Sequence[Predecessor], scheduler: str | None) -> list[Live]:
+        """Stop the ended attempts among a pod's predecessors, and return their unfinished pods.
 
-        The broker starts a retry, the next job in a group or a replacing run without waiting for the previous pod. This
-        looks at pods, because they can outlive a Job or a pool that someone has deleted.
+        This looks at pods, because they can outlive a Job or a pool that someone has deleted.
         """
-        found: list[Live] = []
-        for selector in selectors:
-            label = selector.partition("=")[0]
-            policy = await self._concurrency_policy(scheduler or "") if label == render.SCHEDULER_HASH else None
+        stopping: list[Live] = []
+        for kind, selector in predecessors:
+            policy = await self._concurrency_policy(scheduler or "") if kind is Kind.SCHEDULER else None
             if policy in _OVERLAPPING:
                 continue
-            is_replaced = policy == scheduler_service_pb2.CONCURRENCY_POLICY_REPLACE
-            jobs = [await self._find_obsolete(metadata) for metadata in await self._cluster.jobs(selector, _UNREPORTED)]
-            running = (job for job in jobs if job and attempts.ending(job) is None)
-            if any([await self._stop(job, is_replaced=is_replaced) for job in running]):
-                # The Job controller may have been creating a pod.
-                await asyncio.sleep(_SETTLE_S)
-            unfinished = [pod for pod in await self._cluster.pods(selector) if not pod_status.is_finished(pod)]
-            found += [
-                pod
-                for pod in unfinished
-                if label == render.JOB_ID or pods.is_deleting(pod) or await self._has_ended(pod["metadata"])
-            ]
-        return found
+            await self._stop_jobs(selector, is_replaced=policy == scheduler_service_pb2.CONCURRENCY_POLICY_REPLACE)
+            for pod in await self._cluster.pods(selector):
+                if pod_status.is_finished(pod):
+                    continue
+                if kind is Kind.OWN_JOB or pods.is_deleting(pod) or await self._has_ended(pod["metadata"]):
+                    stopping.append(pod)
+        return stopping
+
+    async def _stop_jobs(self, selector: str, *, is_replaced: bool) -> None:
+        has_stopped_any = False
+        for metadata in await self._cluster.jobs(selector, _UNREPORTED):
+            job = await self._find_obsolete(metadata)
+            if job is not None and attempts.ending(job) is None:
+                has_stopped_any |= await self._stop(job, is_replaced=is_replaced)
+        if has_stopped_any:
+            # The Job controller may have been creating a pod.
+            await self._cluster.clock.sleep(_SETTLE_S)
 
     async def fetch(self, job_id: str, view: types_pb2.JobView = types_pb2.JOB_VIEW_BASIC) -> types_pb2.Job:
         """Return the broker's view of a job. Raises AnvilError."""
@@ -271,7 +266,7 @@ class Cleaner:
         if limit.isdecimal():
             # The history is read after the patches, so that the later of two concurrent batches sees both.
             try:
-                async with self._cluster.turns[""]:
+                async with self._cluster.cleanup_turns:
                     history = await self._cluster.jobs(f"{render.HANDLER_HASH}={handler},{render.OUTCOME}={outcome}")
                 excess += _split((job for job in history if not job["deletionTimestamp"]), int(limit))[1]
             except KubeError as error:

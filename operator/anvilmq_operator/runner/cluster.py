@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from typing import Any, Final, TypeVar
 
 import aiohttp
@@ -18,10 +17,12 @@ from anvilmq.pods.handlers import MANAGED_POOL, POOL_LABEL, HandlerOwner, Pool
 from anvilmq_operator import model
 from anvilmq_operator.clients import credentials, observe
 from anvilmq_operator.clients.kube import BULK_LANE, Kube
+from anvilmq_operator.clock import Clock
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import attempts
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner.shared_reads import SharedReads
+from anvilmq_operator.runner.time_limits import time_limit
 from anvilmq_operator.settings import Access
 
 T = TypeVar("T")
@@ -42,40 +43,20 @@ _WATCHED: Final = {
 _log = structlog.get_logger("anvilmq.runner")
 
 
-async def patiently(call: Callable[[], Awaitable[T]], on_error: Callable[[str, str], None]) -> T:
-    """Repeat a request until the API server or the broker responds. `on_error` receives a reason and a message.
-
-    No status is final, because an API server that is starting responds with 403 until it has loaded its RBAC rules.
-    """
-    while True:
-        try:
-            return await call()
-        except KubeError as error:
-            on_error("KubernetesUnavailable", f"waiting for the Kubernetes API: {error}")
-        except (errors.Unavailable, errors.DeadlineExceeded, errors.ResourceExhausted) as error:
-            on_error("BrokerUnavailable", f"waiting for the broker: {error}")
-        await asyncio.sleep(RETRY_S)
-
-
-async def wait_for(event: asyncio.Event, timeout_s: float) -> None:
-    """Wait until the event is set or the time has passed, then clear the event."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()
-    event.clear()
-
-
 class Cluster:
     """Sends requests through `kube`, and holds the watch and log streams, which would each need a thread there.
 
     Attributes:
+        cleanup_turns: Gives clean-up as many turns as one queue, so that neither starves the other.
+        clock: The runner's only source of time.
         handlers: The managed pool's handlers as of the last `read_pool`, by queue and job name.
         held: The Jobs that this runner's handlers are following, which a sweep does not clean up.
         shared: The reads that attempts have in common. An argument named `since` is passed to it.
         turns: Limits the pending requests of each queue's attempts, so that other queues never wait behind all of them.
     """
 
-    def __init__(self, pool: Pool, access: Access, kube: Kube) -> None:
+    def __init__(self, pool: Pool, access: Access, kube: Kube, clock: Clock) -> None:
+        self.clock = clock
         self.pool = pool
         self.kube = kube
         # The managed runner also looks after the Jobs of a pool whose queues it has taken over.
@@ -83,8 +64,9 @@ class Cluster:
         self._configuration = credentials.load(access)
         self.handlers: dict[tuple[str, str], dict[str, Any]] = {}
         self.turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(BULK_LANE))
+        self.cleanup_turns = asyncio.Semaphore(BULK_LANE)
         self.held: list[str] = []
-        self.shared = SharedReads()
+        self.shared = SharedReads(clock)
         self._warned: set[str] = set()
         self._warnings_due_at = 0.0
         self._session = aiohttp.ClientSession(
@@ -97,6 +79,41 @@ class Cluster:
     def pace(self) -> int:
         """The factor by which a busy runner lengthens its intervals, so that it works in larger batches."""
         return 1 + len(self.held) // _JOBS_PER_PACE
+
+    def now(self) -> float:
+        """Return the monotonic time in seconds."""
+        return self.shared.now()
+
+    async def wait_for(self, event: asyncio.Event, timeout_s: float) -> None:
+        """Wait until the event is set or the time has passed, then clear the event."""
+        with contextlib.suppress(TimeoutError):
+            async with time_limit(self.clock) as limit:
+                limit.expire_in(timeout_s)
+                await event.wait()
+        event.clear()
+
+    async def patiently(self, call: Callable[[], Awaitable[T]], on_error: Callable[[str, str], None]) -> T:
+        """Repeat a request until the API server or the broker responds. `on_error` receives a reason and a message.
+
+        No status is final, because an API server that is starting responds with 403 until it has loaded its RBAC rules.
+        """
+        while True:
+            try:
+                return await call()
+            except KubeError as error:
+                on_error("KubernetesUnavailable", f"waiting for the Kubernetes API: {error}")
+            except (errors.Unavailable, errors.DeadlineExceeded, errors.ResourceExhausted) as error:
+                on_error("BrokerUnavailable", f"waiting for the broker: {error}")
+            await self.clock.sleep(RETRY_S)
+
+    @contextlib.contextmanager
+    def holding(self, job_name: str) -> Iterator[None]:
+        """Count a Job as followed by an attempt."""
+        self.held.append(job_name)
+        try:
+            yield
+        finally:
+            self.held.remove(job_name)
 
     async def close(self) -> None:
         """Close the connections."""
@@ -171,13 +188,13 @@ class Cluster:
 
         async def read() -> None:
             # Kubernetes has no index or cache for Events, and a long loop leaves tens of thousands of them.
-            if (started_at := time.monotonic()) >= self._warnings_due_at:
+            if (started_at := self.now()) >= self._warnings_due_at:
                 listing = self.kube.list("Event", self.pool.namespace, field_selector="type=Warning")
                 try:
                     self._warned = {event["involvedObject"].get("uid", "") async for event in listing}
                 except KubeError as error:
                     _log.warning("events_not_read", error=str(error))
-                self._warnings_due_at = started_at + min((time.monotonic() - started_at) * 20, _MAX_WARNING_AGE_S)
+                self._warnings_due_at = started_at + min((self.now() - started_at) * 20, _MAX_WARNING_AGE_S)
 
         await self.shared.read("warnings", read, since=since)
         if subject["metadata"]["uid"] in self._warned:

@@ -15,8 +15,8 @@ from anvilmq.pods.handlers import Handler
 from anvilmq.pods.notes import Notes
 from anvilmq.runner.shares import SharedWorker
 from anvilmq_operator import model
+from anvilmq_operator.pools import PLACEHOLDER
 from anvilmq_operator.runner import revisions, senders
-from anvilmq_operator.runner.cluster import patiently, wait_for
 from anvilmq_operator.runner.pod_runner import PodRunner
 
 RECHECK_S: Final = 60.0
@@ -37,11 +37,13 @@ class ManagedRunner:
     async def follow(self) -> None:
         """Serve the pool's queues until cancelled."""
         while True:
-            await patiently(self._cluster.read_pool, lambda _, error: _log.warning("pool_not_read", error=error))
+            await self._cluster.patiently(
+                self._cluster.read_pool, lambda _, error: _log.warning("pool_not_read", error=error)
+            )
             handlers = self._cluster.handlers
             with_pods = {queue for (queue, _), handler in handlers.items() if "pod" in handler}
             await self._worker.serve({queue: queue in with_pods for queue, _ in handlers})
-            await wait_for(self._pods.watches.pool_changed, RECHECK_S)
+            await self._cluster.wait_for(self._pods.watches.pool_changed, RECHECK_S)
 
     def _resolve(self, queue: str, name: str) -> JobDef[Any, Any] | None:
         is_known = (queue, name) in self._cluster.handlers or revisions.template_of(self._cluster, queue, name)
@@ -67,13 +69,15 @@ class ManagedRunner:
         # The watch can lag behind an edit. An HTTP request accepts that, so that it does not need the API server.
         if "http" not in self._cluster.handlers.get(key, ()):
             notes = Notes(job)
-            await patiently(self._cluster.read_pool, notes.block)
+            await self._cluster.patiently(self._cluster.read_pool, notes.block)
             notes.unblock()
         if owner := revisions.template_of(self._cluster, *key):
             notes = Notes(job)
-            handler = await patiently(lambda: revisions.find_handler(self._app, self._cluster, job, owner), notes.block)
+            handler = await self._cluster.patiently(
+                lambda: revisions.find_handler(self._app, self._cluster, job, owner), notes.block
+            )
             notes.unblock()
             return model.parse(handler, Handler)
-        if key not in self._cluster.handlers:
+        if key not in self._cluster.handlers or PLACEHOLDER in job.name:
             raise Release(f"handler {job.name} has been removed", delay="10s")
         return model.parse(self._cluster.handlers[key], Handler)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 from typing import Any, Final
 
@@ -14,6 +15,7 @@ from anvilmq.pods.notes import Notes
 from anvilmq.runner.output import LineSplitter, LogWriter
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner.cluster import RETRY_S, Cluster
+from anvilmq_operator.runner.time_limits import time_limit
 
 LINE: Final = re.compile(rb"(\d{4}-[\d-]+T[\d:]+\.\d{9}(?:Z|[+-][\d:]+)) (.*)", re.DOTALL)
 """The kubelet's timestamps have a fixed width, so they can be compared as text."""
@@ -78,11 +80,10 @@ class PodLog:
             if is_last and not 0 < failures < _FINAL_TRIES:
                 return
             # A stream also ends when the log is rotated or the kubelet is busy, without any change to the pod.
-            waiting = asyncio.ensure_future(updated.wait())
-            try:
-                await asyncio.wait([waiting], timeout=RETRY_S)
-            finally:
-                waiting.cancel()
+            with contextlib.suppress(TimeoutError):
+                async with time_limit(self._cluster.clock) as limit:
+                    limit.expire_in(RETRY_S)
+                    await updated.wait()
 
     async def _read(self, container: str, *, follow: bool) -> str:
         """Copy the lines that are new, and return an error message if that fails."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -60,7 +59,7 @@ async def _last_line(
     kubernetes: Cluster, notes: Notes, pod: str, container: str, copied: Mapping[str, bytes], max_wait_s: float
 ) -> tuple[bytes, int]:
     """Return the container's last line, and the length of the longest line before it."""
-    query, now = {"container": container, "timestamps": "true"}, asyncio.get_running_loop().time
+    query, now = {"container": container, "timestamps": "true"}, kubernetes.now
     tries, give_up_at = 0, now() + max_wait_s
     while True:
         is_outage = False
@@ -88,7 +87,7 @@ async def _last_line(
         if tries >= LOG_TRIES:
             raise results.Unusable(f"the log of pod {pod} cannot be read ({problem}); {_RUN_AGAIN}")
         notes.block("KubernetesUnavailable", f"waiting for the log of pod {pod}: {problem}")
-        await asyncio.sleep(cluster.RETRY_S)
+        await kubernetes.clock.sleep(cluster.RETRY_S)
 
 
 async def _scan_tail(

@@ -13,9 +13,11 @@ from anvilmq.outcomes import Release
 from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq.runner import catch_all
 from anvilmq_operator.clients.kube import Kube
+from anvilmq_operator.clock import Clock
 from anvilmq_operator.runner import workspaces
 from anvilmq_operator.runner.cleanup import Cleaner
 from anvilmq_operator.runner.cluster import Cluster
+from anvilmq_operator.runner.failures import Failures
 from anvilmq_operator.runner.pod_attempt import PodAttempt
 from anvilmq_operator.runner.watches import Watches
 from anvilmq_operator.settings import Access
@@ -23,16 +25,19 @@ from anvilmq_operator.telemetry import Telemetry
 
 
 @contextlib.asynccontextmanager
-async def started(pool: Pool, access: Access, app: Anvil) -> AsyncIterator[PodRunner]:
+async def started(pool: Pool, access: Access, app: Anvil, clock: Clock) -> AsyncIterator[PodRunner]:
     """Provide a PodRunner, and run its watches and sweeps. A crash in one of them is raised in the block."""
-    cluster = Cluster(pool, access, Kube(access, Telemetry()))
-    cleaner, watches = Cleaner(cluster, app), Watches(cluster)
+    cluster = Cluster(pool, access, Kube(access, Telemetry()), clock)
+    failures = Failures(cluster)
+    cleaner = Cleaner(cluster, app, failures)
+    watches = Watches(cluster, failures)
     try:
         async with asyncio.TaskGroup() as tasks:
-            background = [tasks.create_task(work) for work in (watches.run(), cleaner.run(), cleaner.retire())]
+            loops = (watches.run(), failures.run(), cleaner.run(), cleaner.retire())
+            background = [tasks.create_task(loop) for loop in loops]
             if pool.name == MANAGED_POOL:
                 background.append(tasks.create_task(workspaces.collect(cluster, cleaner)))
-            yield PodRunner(cluster, watches, cleaner, app, tasks)
+            yield PodRunner(cluster, watches, cleaner, failures, app, tasks)
             for task in background:
                 task.cancel()
     except ExceptionGroup as group:
@@ -45,12 +50,19 @@ class PodRunner:
     """Creates handlers, and makes them release their jobs when the runner stops."""
 
     def __init__(
-        self, cluster: Cluster, watches: Watches, cleaner: Cleaner, app: Anvil, tasks: asyncio.TaskGroup
+        self,
+        cluster: Cluster,
+        watches: Watches,
+        cleaner: Cleaner,
+        failures: Failures,
+        app: Anvil,
+        tasks: asyncio.TaskGroup,
     ) -> None:
         self.cluster = cluster
         self.watches = watches
         self.tasks = tasks
         self._cleaner = cleaner
+        self._failures = failures
         self._app = app
         self._stopping = asyncio.get_running_loop().create_future()
 
@@ -68,7 +80,7 @@ class PodRunner:
         """Return the function that runs the handler's jobs."""
 
         async def run(job: Job, payload: bytes) -> object:
-            attempt = PodAttempt(self.cluster, self.watches, self._cleaner, self._app, handler, job)
+            attempt = PodAttempt(self.cluster, self.watches, self._cleaner, self._failures, self._app, handler, job)
             try:
                 return await self._until_handover(attempt.run(payload))
             except asyncio.CancelledError:

@@ -17,6 +17,7 @@ from anvilmq import Anvil, Worker, errors
 from anvilmq.runner.shares import SharedWorker
 from anvilmq.worker import MAX_QUEUES, Pool
 from anvilmq_operator import telemetry
+from anvilmq_operator.clock import Clock, SystemClock
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.render import pool
 from anvilmq_operator.runner import senders, settings
@@ -54,9 +55,10 @@ async def _serve(config: RunnerConfig) -> None:
 
 @contextlib.asynccontextmanager
 async def running(
-    app: Anvil, config: RunnerConfig, access: Access, address: str | None = None
+    app: Anvil, config: RunnerConfig, access: Access, address: str | None = None, clock: Clock | None = None
 ) -> AsyncIterator[tuple[Worker | SharedWorker, Callable[[], None]]]:
     """Run the handlers on an app. Yield the worker, and a function that starts a graceful shutdown."""
+    clock = clock or SystemClock()
     is_managed = config.pool.is_managed(config.handlers)
     async with contextlib.AsyncExitStack() as stack:
         pods: PodRunner | None = None
@@ -65,7 +67,7 @@ async def running(
             # Deferred so that a pool with only HTTP handlers does not load the Kubernetes client.
             from anvilmq_operator.runner import managed, pod_runner
 
-            pods = await stack.enter_async_context(pod_runner.started(config.pool, access, app))
+            pods = await stack.enter_async_context(pod_runner.started(config.pool, access, app, clock))
         if pods is None or not is_managed:
             _define_handlers(app, config, pods, stack)
         if is_managed:
@@ -86,7 +88,7 @@ async def running(
             worker = Worker(app, pools=pools, prefetch=0, name=config.pool.worker_name, http=address)
             await stack.enter_async_context(worker)
         stopping = asyncio.Event()
-        stack.callback(asyncio.create_task(_shut_down(worker, pods, stopping)).cancel)
+        stack.callback(asyncio.create_task(_shut_down(worker, pods, stopping, clock)).cancel)
         yield worker, stopping.set
 
 
@@ -117,14 +119,15 @@ def _define_handlers(
             define(pods.handler_for(handler))
 
 
-async def _shut_down(worker: Worker | SharedWorker, pods: PodRunner | None, stopping: asyncio.Event) -> None:
+async def _shut_down(
+    worker: Worker | SharedWorker, pods: PodRunner | None, stopping: asyncio.Event, clock: Clock
+) -> None:
     await stopping.wait()
     # Upgrading the chart replaces the broker and the runner together. A release that cannot reach the broker would
     # count as a stall, so wait for it to return.
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(pool.HANDOVER_S):
-            while pods is not None and pods.is_busy and not worker.ready:  # noqa: ASYNC110 - there is no event for this
-                await asyncio.sleep(0.1)
+    give_up_ms = clock.monotonic_ms() + pool.HANDOVER_S * 1_000
+    while pods is not None and pods.is_busy and not worker.ready and clock.monotonic_ms() < give_up_ms:
+        await clock.sleep(0.1)
     # Drain first, so that the released jobs are not delivered to this worker again.
     worker.drain()
     if pods is not None:

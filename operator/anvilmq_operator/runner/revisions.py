@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Any
 
 from anvilmq import Anvil
@@ -25,7 +24,7 @@ def template_of(cluster: Cluster, queue: str, name: str) -> dict[str, str] | Non
 
 async def find_handler(app: Anvil, cluster: Cluster, job: Job, owner: dict[str, str]) -> dict[str, Any]:
     """Return a step's handler. Raises HandlerRemoved, Release, KubeError or AnvilError."""
-    namespace, since = cluster.pool.namespace, time.monotonic()
+    namespace, since = cluster.pool.namespace, cluster.now()
     current = None if PLACEHOLDER in job.name else cluster.handlers.get((job.queue, job.name))
     stored = await app.client.call(GetJobResponse, GetJobRequest(job_id=job.id))
     pinned = stored.pinned_spec_hashes.get(owner["name"], "")

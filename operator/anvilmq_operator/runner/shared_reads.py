@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Final, TypeVar, cast
 
 from anvilmq import errors
+from anvilmq_operator.clock import Clock
 from anvilmq_operator.errors import KubeError
 
 T = TypeVar("T")
@@ -27,9 +27,14 @@ class _Read:
 class SharedReads:
     """Remembers the latest read for each key, for a few seconds."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
         self._reads: dict[Hashable, _Read] = {}
         self._pruned_at = -math.inf
+
+    def now(self) -> float:
+        """Return the monotonic time in seconds."""
+        return self._clock.monotonic_ms() / 1_000
 
     async def read(
         self, key: Hashable, call: Callable[[], Awaitable[T]], *, since: float | None = None, interval_s: float = 0.0
@@ -39,11 +44,11 @@ class SharedReads:
         Args:
             key: Identifies the calls that are equivalent.
             call: Reads something. Callers share its result, so they must not change it.
-            since: A value of `time.monotonic`. The default is the present, which makes the result as fresh as a call
+            since: A value of `now`. The default is the present, which makes the result as fresh as a call
                 of one's own.
             interval_s: The shortest time between the starts of two calls. Waiting lets more callers share the second.
         """
-        now = time.monotonic()
+        now = self.now()
         if now > self._pruned_at + 1:
             recent = (item for item in self._reads.items() if item[1].callers or item[1].started_at > now - _KEEP_S)
             self._reads, self._pruned_at = dict(recent), now
@@ -53,8 +58,8 @@ class SharedReads:
             async with read.lock:
                 # A caller that is repeating a failed read must not get the same error again.
                 if read.started_at <= (now if since is None or isinstance(read.outcome, Exception) else since):
-                    await asyncio.sleep(max(read.started_at + interval_s - time.monotonic(), 0))
-                    started_at = time.monotonic()
+                    await self._clock.sleep(max(read.started_at + interval_s - self.now(), 0))
+                    started_at = self.now()
                     try:
                         read.outcome = await call()
                     except (KubeError, errors.AnvilError) as error:

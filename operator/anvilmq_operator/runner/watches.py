@@ -20,7 +20,8 @@ from anvilmq_operator import model
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner import cluster
-from anvilmq_operator.runner.cluster import Cluster, wait_for
+from anvilmq_operator.runner.cluster import Cluster
+from anvilmq_operator.runner.failures import Failures
 
 CHECK_S: Final = 30.0
 """How often a watch is compared with a list, in case it has silently stopped."""
@@ -95,10 +96,13 @@ class Watches:
         pool_changed: Set when the managed pool may have changed.
     """
 
-    def __init__(self, kubernetes: Cluster) -> None:
+    def __init__(self, kubernetes: Cluster, failures: Failures) -> None:
         self.pool_changed = asyncio.Event()
         self._cluster = kubernetes
         self._views: defaultdict[str, list[JobView]] = defaultdict(list)
+        self._failures = failures
+        self._unfinished: defaultdict[str, dict[str, tuple[str, str]]] = defaultdict(dict)
+        """The Job's name and the job's ID for each unfinished pod, by flow ID and pod name."""
 
     @contextlib.contextmanager
     def view(self, job_name: str) -> Iterator[JobView]:
@@ -112,10 +116,10 @@ class Watches:
             if not self._views[job_name]:
                 del self._views[job_name]
 
-    def count_jobs(self, flow_id: str) -> int:
-        """Return how many of the Jobs in view belong to a flow."""
-        jobs = (view.job for group in self._views.values() for view in group)
-        return sum(job["metadata"].get("labels", {}).get(attempt.FLOW_ID) == flow_id for job in jobs if job)
+    def unfollowed_jobs(self, flow_id: str) -> set[str]:
+        """Return the IDs of a flow's jobs that have an unfinished pod, but no attempt in this runner."""
+        unfinished = self._unfinished.get(flow_id, {}).values()
+        return {job_id for job_name, job_id in unfinished if job_name not in self._views}
 
     async def run(self) -> None:
         """Watch until cancelled."""
@@ -136,46 +140,72 @@ class Watches:
                 is_current = True
                 while is_current:
                     # A new watch does not report the objects that were deleted before it started.
-                    await wait_for(reconnected, CHECK_S)
+                    await self._cluster.wait_for(reconnected, CHECK_S)
                     is_current = await self._check(kind, selector)
                 _log.info("watch_restarted", kind=kind)
                 watch.cancel()
 
     def _apply(self, kind: str, event: dict[str, Any]) -> None:
         event["object"].get("metadata", {}).pop("managedFields", None)
+        if kind == "Pod" and event["type"] != "ERROR":
+            self._failures.note(event["object"])
+            self._index(event["object"], is_gone=event["type"] == "DELETED")
         for view in self._views.get(_job_name(event["object"]), ()):
             if event["type"] == "DELETED":
                 view.doubt()
             else:
                 view.update(kind, event["object"])
 
+    def _index(self, pod: Live, *, is_gone: bool) -> None:
+        name, labels = pod["metadata"]["name"], pod["metadata"].get("labels", {})
+        if (flow_id := labels.get(attempt.FLOW_ID)) is None:
+            return
+        if not (is_gone or pod_status.is_finished(pod)):
+            self._unfinished[flow_id][name] = (_job_name(pod), labels.get(attempt.JOB_ID, ""))
+            return
+        self._unfinished[flow_id].pop(name, None)
+        if not self._unfinished[flow_id]:
+            del self._unfinished[flow_id]
+
     async def _check(self, kind: str, selector: str) -> bool:
         """Put the views that differ from a list in doubt, and return False if there are any."""
         views = ((name, view) for name, group in self._views.items() for view in group if not view.is_doubtful)
         if not (before := [(name, view, view.updates[kind], view.versions(kind)) for name, view in views]):
             return True
-        listed = defaultdict[str, set[str]](set)
-        fields = _UNFINISHED if kind == "Pod" else None
         try:
-            async for live in self._cluster.kube.list(
-                kind, self._cluster.pool.namespace, metadata_only=True, label_selector=selector, field_selector=fields
-            ):
-                listed[_job_name(live)].add(live["metadata"]["resourceVersion"])
+            listed = await self._list_versions(kind, selector)
         except KubeError:
             # Each attempt then reports the outage, until its own read succeeds.
             for _, view, *_ in before:
                 view.doubt()
             return True
-        await asyncio.sleep(cluster.RETRY_S)  # The events that were on their way arrive in this time.
-        stale = [
-            view
-            for name, view, updates, versions in before
-            if name in self._views and not view.is_doubtful and view.updates[kind] == updates
-            if listed[name] != versions == view.versions(kind)
-        ]
-        for view in stale:
-            view.doubt()
-        return not stale
+        await self._cluster.clock.sleep(cluster.RETRY_S)  # The events that were on their way arrive in this time.
+        is_current = True
+        for name, view, updates, versions in before:
+            has_news = view.is_doubtful or view.updates[kind] != updates or view.versions(kind) != versions
+            if name in self._views and not has_news and listed[name] != versions:
+                view.doubt()
+                is_current = False
+        return is_current
+
+    async def _list_versions(self, kind: str, selector: str) -> defaultdict[str, set[str]]:
+        """Return the resource versions of the Jobs or their unfinished pods, by Job name. Raises KubeError."""
+        namespace = self._cluster.pool.namespace
+        fields = _UNFINISHED if kind == "Pod" else None
+        while True:
+            listed = defaultdict[str, set[str]](set)
+            try:
+                async for live in self._cluster.kube.list(
+                    kind, namespace, metadata_only=True, label_selector=selector, field_selector=fields
+                ):
+                    listed[_job_name(live)].add(live["metadata"]["resourceVersion"])
+            except KubeError as error:
+                if not error.is_throttled:
+                    raise
+                # A read by every attempt would add to the load.
+                await self._cluster.clock.sleep(cluster.RETRY_S)
+            else:
+                return listed
 
     async def _watch(
         self,
@@ -187,13 +217,15 @@ class Watches:
         for number in itertools.count():
             try:
                 async with self._cluster.watch(kind, query) as content:
+                    if kind == "Pod":
+                        self._unfinished.clear()  # The new watch repeats the pods that still exist.
                     if number:
                         on_reconnect()
                     async for line in _lines(content):
                         on_event(msgspec.json.decode(line))
             except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError, ValueError) as error:
                 _log.warning("watch_failed", kind=f"{kind.lower()}s", error=str(error) or type(error).__name__)
-            await asyncio.sleep(cluster.RETRY_S)
+            await self._cluster.clock.sleep(cluster.RETRY_S)
 
 
 def _job_name(live: Live) -> str:

@@ -28,13 +28,12 @@ from anvilmq.pods.workspace_scope import Scope
 from anvilmq.tooling.paging import all_pages
 from anvilmq.tooling.pod_progress import SCOPE_KEY, WORKSPACE_KEY
 from anvilmq_operator import model
-from anvilmq_operator.clock import SystemClock
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.render import workspace as render
 from anvilmq_operator.runner import cleanup
-from anvilmq_operator.runner.cluster import Cluster, patiently
+from anvilmq_operator.runner.cluster import Cluster
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.worker_service_pb2 import (
@@ -177,7 +176,7 @@ class StepWorkspace:
         # Another step may have given the warning since the owner was read.
         if (current := await self._find("Job")) and current["metadata"]["labels"].get(render.FIRST_USER):
             text = describe_sharing(scope.declarations[0].template["metadata"]["name"])
-            line = types.JobLogLine(at_ms=SystemClock().wall_ms(), level="warning", line=text)
+            line = types.JobLogLine(at_ms=self._cluster.clock.wall_ms(), level="warning", line=text)
             request = AppendJobLogsRequest(job_id=self._flow_id, lines=[line], without_lease=True)
             await self._call(AppendJobLogsResponse, request)
             await self._cluster.patch_job(self._name, {render.FIRST_USER: ""})
@@ -253,7 +252,8 @@ class StepWorkspace:
         return await self._patiently(lambda: self._app.client.call(response_type, request))
 
     async def _patiently(self, call: Callable[[], Awaitable[T]]) -> T:
-        return await patiently(call, self._notes.block)
+        """Repeat a call without taking a turn, because the attempt that calls `attach` already holds one."""
+        return await self._cluster.patiently(call, self._notes.block)
 
 
 def _is_intact(claim: Live, uid: str) -> bool:
@@ -280,11 +280,11 @@ async def collect(cluster: Cluster, cleaner: cleanup.Cleaner) -> None:
                         await cluster.delete_job(metadata, "Background")
         except (KubeError, errors.AnvilError) as error:
             _log.warning("sweep_failed", error=str(error))
-        await asyncio.sleep(cleanup.SWEEP_S)
+        await cluster.clock.sleep(cleanup.SWEEP_S)
 
 
 async def _has_expired(cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str, owner: Live) -> bool:
-    labels, now_ms = owner["labels"], SystemClock().wall_ms()
+    labels, now_ms = owner["labels"], cluster.clock.wall_ms()
     keep, missing_since = labels.get(render.KEEP_FAILED, ""), labels.get(render.MISSING_SINCE, "")
     cutoff_ms = now_ms - (int(keep) if keep.isdecimal() else 86_400) * 1_000
     try:

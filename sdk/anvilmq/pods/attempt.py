@@ -40,6 +40,10 @@ RESULT_FROM: Final = f"{GROUP}/result-from"
 """Label with the handler's resultFrom, which an edit must not change for a pod that has started."""
 FAILURE: Final = f"{GROUP}/failure"
 """Annotation of a Job that says why its pod failed, in case the pod is deleted before the broker knows."""
+VERDICT: Final = f"{GROUP}/verdict"
+"""Annotation of a Job with the error for which a runner has ended its attempt, and is stopping its pod."""
+DISRUPTION: Final = f"{GROUP}/disruption"
+"""Annotation of a Job that says how its pod was disrupted. The runner keeps such a Job from starting another."""
 JOB_NAME: Final = "batch.kubernetes.io/job-name"
 """Label that Kubernetes puts on a Job's pods."""
 RESULT_FILE: Final = "ANVILMQ_RESULT_FILE"
@@ -221,6 +225,19 @@ def sample_pod(pool: Pool, handler: Handler) -> dict[str, Any]:
     for prefix in ("", "batch.kubernetes.io/"):
         metadata["labels"] |= {f"{prefix}job-name": pool.name, f"{prefix}controller-uid": _SAMPLE_UID}
     return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]}
+
+
+def has_sample_values(handler: Handler) -> bool:
+    """Return whether `sample_pod` invents a value that no real pod may ever have."""
+    allowed = _allowed(handler)
+    for slot in pod_references.slots(handler.pod, allowed):
+        if slot.kind == "name":
+            list_name = allowed_names.list_for(slot.path)
+            if allowed_names.sample(list_name, allowed) not in allowed[list_name]:
+                return True
+        elif slot.kind in _FORMATS:
+            return True
+    return False
 
 
 def _template(pool: Pool, handler: Handler, payload: str) -> dict[str, Any]:

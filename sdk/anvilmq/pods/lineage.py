@@ -10,7 +10,7 @@ from typing import Protocol
 
 from anvilmq import Anvil, errors
 from anvilmq.pods import attempt
-from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_FOR_EACH, GetFlowRequest, GetFlowResponse
+from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse
 
 Lineage = Sequence[GetFlowResponse]
 """The nodes from a flow's root down to a step, each without its children."""
@@ -37,11 +37,6 @@ async def fetch(app: Anvil, read: Reader, flow_id: str, job_id: str, since: floa
             nodes.insert(0, await read(("node", job_id), call, since=-math.inf if is_root and nodes else since))
             job_id = next(iter(nodes[0].root.job.parent_ids), "")
     return nodes
-
-
-def is_in_loop(lineage: Lineage) -> bool:
-    """Return whether the step is an item of a loop, or part of one."""
-    return any(node.root.step.kind == STEP_KIND_FOR_EACH for node in lineage)
 
 
 def graph_labels(lineage: Lineage) -> dict[str, str]:

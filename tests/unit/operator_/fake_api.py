@@ -11,6 +11,7 @@ import copy
 import itertools
 import json
 import math
+import re
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, NamedTuple
@@ -258,7 +259,7 @@ class FakeApi:
             field, _, value = term.partition("=")
             if field in _FIELDS:
                 result = [item for item in result if _FIELDS[field](item, value)]
-        for term in filter(None, params.get("labelSelector", "").split(",")):
+        for term in re.findall(r"(?:[^,(]|\(.*?\))+", params.get("labelSelector", "")):
             result = [item for item in result if _selects(term, item["metadata"].get("labels", {}))]
         start, limit = int(params.get("continue", "0")), int(params.get("limit", "500"))
         more = str(start + limit) if start + limit < len(result) else ""
@@ -361,6 +362,8 @@ def _parse(path: str, method: str) -> tuple[Call, str]:
 
 
 def _selects(term: str, labels: Mapping[str, str]) -> bool:
+    if match := re.fullmatch(r"(\S+) in \((.*)\)", term):
+        return labels.get(match[1]) in match[2].split(",")
     name, equals, value = term.partition("=")
     if equals:
         return labels.get(name[:-1]) != value if name.endswith("!") else labels.get(name) == value

@@ -50,7 +50,11 @@ class Release:
         job, handlers = await self.job(), {(item["queues"][0], item["name"]): item for item in self.pooled()}
         kube = self.harness.ctx.kube
         cluster = SimpleNamespace(
-            pool=POOL, kube=kube, handlers=handlers, find_shared=lambda kind, name, _: kube.find(kind, NAMESPACE, name)
+            pool=POOL,
+            kube=kube,
+            now=lambda: 0,
+            handlers=handlers,
+            find_shared=lambda kind, name, _: kube.find(kind, NAMESPACE, name),
         )
         app = SimpleNamespace(client=SimpleNamespace(call=lambda _, request: self.admin.get_job(request)))
         owner = revisions.template_of(cluster, job.queue, job.name)

@@ -9,7 +9,7 @@ from anvilmq import Anvil
 from anvilmq.pods import attempt
 from anvilmq.pods.handlers import Handler, Pool
 from anvilmq_operator.pools import RunnerConfig
-from anvilmq_operator.runner import cleanup, cluster, pod_attempt, program, watches
+from anvilmq_operator.runner import cleanup, cluster, program, start_reports, watches
 from anvilmq_operator.settings import Access
 from anvilmq_proto.v1 import job_service_pb2
 from tests.support.broker_process import BrokerProcess
@@ -87,7 +87,7 @@ class Rig:
 async def rig(broker, request, tmp_path, monkeypatch):
     for module, name in ((cluster, "RETRY_S"), (cleanup, "SWEEP_S"), (cleanup, "_SETTLE_S")):
         monkeypatch.setattr(module, name, 0.05)
-    monkeypatch.setattr(pod_attempt, "STARTING_RECHECK_S", 0.05)
+    monkeypatch.setattr(start_reports, "RECHECK_S", 0.05)
     monkeypatch.setattr(cluster, "POOL_INTERVAL_S", 0.02)
     # The fake API server's watches report no deletions.
     monkeypatch.setattr(watches, "CHECK_S", 0.5)

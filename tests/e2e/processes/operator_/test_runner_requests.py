@@ -7,11 +7,12 @@ import pytest
 from anvilmq import JobFailed, errors
 from anvilmq.pods import attempt
 from anvilmq.pods.handlers import PodHistory
-from anvilmq_operator.runner import cleanup, cluster, pod_attempt, watches
+from anvilmq_operator.runner import cleanup, cluster, pod_attempt, predecessors, start_reports, watches
+from anvilmq_proto.v1 import job_service_pb2
 from anvilmq_proto.v1 import scheduler_service_pb2 as schedulers
 from tests.e2e.processes.operator_ import pipeline_rig, runner_rig
 from tests.e2e.processes.operator_.pipeline_rig import SMALL, active_step, handle_of, step
-from tests.e2e.processes.operator_.runner_rig import RUNNING, SOON, WAIT, handle_is
+from tests.e2e.processes.operator_.runner_rig import RUNNING, SOON, WAIT
 from tests.support.waiting import until
 
 broker, rig, pipelines = runner_rig.broker, runner_rig.rig, pipeline_rig.pipelines
@@ -94,7 +95,7 @@ async def test_outage_of_the_api_server_is_reported_while_a_pod_runs(rig):
 
 
 async def test_items_that_start_together_share_their_reads(pipelines, rig, no_checks, monkeypatch):
-    monkeypatch.setattr(pod_attempt, "STARTING_RECHECK_S", 600)
+    monkeypatch.setattr(start_reports, "RECHECK_S", 600)
     monkeypatch.setattr(cluster, "POOL_INTERVAL_S", 1)
     name = await pipelines.define(step("each", forEach=list(range(10))), workspace=SMALL)
     await rig.app.queue(f"flowtemplate-{name}").pause()
@@ -173,15 +174,15 @@ async def test_item_of_a_narrow_scheduled_loop_waits_for_the_pod_of_an_earlier_i
     async with pipelines.runner():
         run = await rig.app.trigger(name)
         first = await pipelines.next_job()
-        rig.api.drop("Job", first["metadata"]["name"])
         rig.set_pod(first, "Running", RUNNING, deletionTimestamp=SOON)
-        await until(lambda: handle_is(handle_of(rig, first), "failed"))
+        request = job_service_pb2.DeleteJobRequest(job_id=handle_of(rig, first).id, force=True)
+        await pipelines.call(job_service_pb2.DeleteJobResponse, request)
         await rig.until_blocked(await active_step(pipelines, run, "each"), "PodTerminating")
-        assert not rig.jobs()
+        await until(lambda: not rig.jobs())
 
 
 async def test_items_of_a_wide_scheduled_loop_do_not_ask_the_broker_about_each_other(pipelines, rig, monkeypatch):
-    monkeypatch.setattr(pod_attempt, "WIDE_LOOP", 1)
+    monkeypatch.setattr(predecessors, "WIDE_LOOP", 2)
     asked, has_ended = [], cleanup.Cleaner._has_ended
 
     async def record(self, metadata):
@@ -194,7 +195,6 @@ async def test_items_of_a_wide_scheduled_loop_do_not_ask_the_broker_about_each_o
         await rig.app.trigger(name)
         first, second = await pipelines.next_job(), await pipelines.next_job()
         assert attempt.SCHEDULER_HASH in first["metadata"]["labels"]
-        asked.clear()  # The second item may have started before the loop counted as wide.
         rig.set_pod(first, "Running", RUNNING)
         rig.complete(second, "")
         await pipelines.next_job()
@@ -203,7 +203,7 @@ async def test_items_of_a_wide_scheduled_loop_do_not_ask_the_broker_about_each_o
 
 
 async def test_pods_that_start_slowly_share_a_list_of_warnings(rig, monkeypatch):
-    monkeypatch.setattr(pod_attempt, "SLOW_START_S", 0.5)
+    monkeypatch.setattr(start_reports, "SLOW_START_S", 0.5)
     selectors, serve = [], rig.api._list
 
     def record(kind, namespace, params):

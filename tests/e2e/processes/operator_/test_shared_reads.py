@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from anvilmq_operator.clock import SystemClock
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.runner.shared_reads import SharedReads
 
@@ -24,7 +25,7 @@ class Source:
 
 
 async def test_callers_that_arrive_during_a_read_share_the_next_one():
-    shared, source = SharedReads(), Source()
+    shared, source = SharedReads(SystemClock()), Source()
     first = asyncio.create_task(shared.read("key", source.read))
     await source.started.wait()
     later = [asyncio.create_task(shared.read("key", source.read)) for _ in range(3)]
@@ -34,14 +35,14 @@ async def test_callers_that_arrive_during_a_read_share_the_next_one():
 
 
 async def test_earlier_read_serves_only_callers_that_accept_its_age():
-    shared, source, before = SharedReads(), Source(), time.monotonic()
+    shared, source, before = SharedReads(SystemClock()), Source(), time.monotonic()
     source.finish.set()
     calls = [("key", None), ("key", before), ("other", before), ("key", None)]
     assert [await shared.read(key, source.read, since=since) for key, since in calls] == [1, 1, 2, 3]
 
 
 async def test_cancelled_caller_leaves_the_read_to_the_next():
-    shared, source = SharedReads(), Source()
+    shared, source = SharedReads(SystemClock()), Source()
     first, second = (asyncio.create_task(shared.read("key", source.read)) for _ in range(2))
     await source.started.wait()
     first.cancel()
@@ -50,7 +51,7 @@ async def test_cancelled_caller_leaves_the_read_to_the_next():
 
 
 async def test_error_is_shared_but_not_remembered():
-    shared, before, numbers = SharedReads(), time.monotonic(), itertools.count(1)
+    shared, before, numbers = SharedReads(SystemClock()), time.monotonic(), itertools.count(1)
 
     async def fail():
         raise KubeError(503, "", f"failure {next(numbers)}")

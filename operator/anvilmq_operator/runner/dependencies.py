@@ -1,0 +1,78 @@
+"""Asks the broker which of a step's dependencies may still have a pod, which takes no Kubernetes request."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from functools import partial
+from typing import Final
+
+from anvilmq import Anvil, errors
+from anvilmq.pods.lineage import Lineage
+from anvilmq_operator.runner import predecessors
+from anvilmq_operator.runner.shared_reads import SharedReads
+from anvilmq_proto.v1.flow_service_pb2 import (
+    STEP_KIND_FOR_EACH,
+    STEP_KIND_UNSPECIFIED,
+    FlowTree,
+    GetFlowRequest,
+    GetFlowResponse,
+)
+
+_MAX_CHILDREN: Final = 1_000
+
+
+async def find_unsettled(app: Anvil, shared: SharedReads, nodes: Lineage, since: float | None) -> set[str] | None:
+    """Return the dependencies of a step, and of the nodes around it, that no worker has completed.
+
+    Returns None if some cannot be read. Raises AnvilError.
+    """
+    trees = [node.root for node in nodes]
+    results = []
+    try:
+        for graph, step in itertools.pairwise(trees):
+            if not step.step.depends_on:
+                continue
+            # The dependencies of a loop or a template cannot change until it starts again, so its pods share a read.
+            key = ("dependencies", step.job.job_id, step.job.started_at_ms)
+            read = partial(_read_dependencies, app, step, graph.job.job_id)
+            results.append(await shared.read(key, read, since=-math.inf if step.job.jobless else since))
+        if _may_have_children(trees):
+            subtree = await _read(app, trees[-1].job.job_id)
+            results += map(predecessors.unsettled_jobs, subtree.children)
+            if subtree.truncated:
+                return None
+    except (errors.PermissionDenied, errors.NotFound):
+        return None
+    return _union(results)
+
+
+def _may_have_children(trees: list[FlowTree]) -> bool:
+    """Return whether a job is a node of a tree, which depends on its children."""
+    is_item = len(trees) > 1 and trees[-2].step.kind == STEP_KIND_FOR_EACH
+    return bool(trees) and trees[-1].step.kind == STEP_KIND_UNSPECIFIED and not is_item
+
+
+async def _read_dependencies(app: Anvil, step: FlowTree, graph_id: str) -> set[str] | None:
+    siblings = predecessors.dependencies(step, await _read(app, graph_id, depth=2))
+    if siblings is None:
+        return None
+    results = []
+    for sibling in siblings:
+        subtree = await _read(app, sibling.job.job_id) if sibling.truncated else sibling
+        results.append(predecessors.unsettled_jobs(subtree))
+    return _union(results)
+
+
+async def _read(app: Anvil, job_id: str, depth: int = 0) -> FlowTree:
+    request = GetFlowRequest(job_id=job_id, depth=depth, max_children=_MAX_CHILDREN, subtree_only=True)
+    return (await app.client.call(GetFlowResponse, request)).root
+
+
+def _union(results: list[set[str] | None]) -> set[str] | None:
+    job_ids = set[str]()
+    for result in results:
+        if result is None:
+            return None
+        job_ids |= result
+    return job_ids

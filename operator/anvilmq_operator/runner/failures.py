@@ -1,0 +1,72 @@
+"""Records the failure of a pod on its Job. The pod's deletion would otherwise look like a disruption."""
+
+from __future__ import annotations
+
+import asyncio
+
+import structlog
+
+from anvilmq.pods import attempt
+from anvilmq_operator.errors import KubeError
+from anvilmq_operator.plan import attempts
+from anvilmq_operator.plan.pods import Live
+from anvilmq_operator.runner import cluster
+from anvilmq_operator.runner.cluster import Cluster
+
+_log = structlog.get_logger("anvilmq.runner")
+
+
+class Failures:
+    """Takes note of every failed pod that the runner sees, whether or not an attempt is following it."""
+
+    def __init__(self, kubernetes: Cluster) -> None:
+        self._cluster = kubernetes
+        self._records: dict[str, str] = {}
+        self._unsaved: set[str] = set()
+        self._has_news = asyncio.Event()
+
+    def note(self, pod: Live) -> None:
+        """Remember a pod's failure, if it has failed by itself."""
+        job_name = pod["metadata"].get("labels", {}).get(attempt.JOB_NAME)
+        if job_name and job_name not in self._records and (record := attempts.failure_record(pod)):
+            self._records[job_name] = record
+            self._unsaved.add(job_name)
+            self._has_news.set()
+
+    def include_in(self, job: Live) -> Live:
+        """Return a Job with its failure, which may not have been saved when the Job was read."""
+        metadata = job["metadata"]
+        if (record := self._records.get(metadata["name"])) is None:
+            return job
+        annotations = {attempt.FAILURE: record, **metadata.get("annotations", {})}
+        return {**job, "metadata": {**metadata, "annotations": annotations}}
+
+    async def run(self) -> None:
+        """Save failures until cancelled."""
+        while True:
+            await self._has_news.wait()
+            self._has_news.clear()
+            try:
+                await self._save_all()
+            except KubeError as error:
+                _log.warning("sweep_failed", error=str(error))
+                self._has_news.set()
+                await self._cluster.clock.sleep(cluster.RETRY_S)
+            # An attempt that starts to follow a Job after this reads the saved record.
+            needed = self._unsaved.union(self._cluster.held)
+            self._records = {name: record for name, record in self._records.items() if name in needed}
+
+    async def _save_all(self) -> None:
+        names = set(self._unsaved)
+        if not names.issubset(self._cluster.held):
+            # A watch that reconnects repeats the failed pods that podHistory keeps.
+            unreported = await self._cluster.jobs(self._cluster.own_selector, f"!{attempt.REPORTED}")
+            self._unsaved -= names - {metadata["name"] for metadata in unreported}
+        for name in names & self._unsaved:
+            try:
+                await self._cluster.patch_job(name, {}, {attempt.FAILURE: self._records[name]})
+            except KubeError as error:
+                if not (error.is_denied or error.is_invalid):
+                    raise
+                _log.warning("sweep_failed", kubernetes_job=name, error=str(error))
+            self._unsaved.discard(name)

@@ -1,0 +1,71 @@
+"""The requests and pauses of one attempt."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable
+from typing import TypeVar
+
+from anvilmq.pods.notes import Notes
+from anvilmq_operator.errors import KubeError
+from anvilmq_operator.runner.cluster import Cluster
+
+T = TypeVar("T")
+
+
+class Patience:
+    """Repeats an attempt's requests, and knows how old a shared read may be.
+
+    Attributes:
+        since: The attempt accepts a shared read that started after this time. None demands a new read.
+    """
+
+    def __init__(self, cluster: Cluster, queue: str, notes: Notes) -> None:
+        self.since: float | None = cluster.now()
+        self._cluster = cluster
+        self._queue = queue
+        self._notes = notes
+
+    def turn(self) -> asyncio.Semaphore:
+        """Return the queue's semaphore. Code that holds it must not call `request`, which takes another turn."""
+        return self._cluster.turns[self._queue]
+
+    async def pause(self, seconds: float = 0.0, until: asyncio.Event | None = None) -> None:
+        """Wait, for less time if the event is set. Whatever was read before the pause is then outdated."""
+        self.since = None
+        if until is not None:
+            await self._cluster.wait_for(until, seconds)
+        elif seconds:
+            await self._cluster.clock.sleep(seconds)
+
+    async def request(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Make a call in turn, and repeat it until the API server or the broker responds."""
+
+        async def in_turn() -> T:
+            async with self.turn():
+                return await call()
+
+        return await self._cluster.patiently(in_turn, self._on_error)
+
+    async def shared_read(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
+        """Like `request`, but accept the result of another attempt's call if it is recent enough."""
+        return await self.request(lambda: self._cluster.shared.read(key, call, since=self.since))
+
+    async def unless_refused(self, change: Callable[[], Awaitable[None]]) -> bool:
+        """Make a change that the attempt can do without if a policy forbids it. Return whether it was made."""
+
+        async def try_change() -> bool:
+            try:
+                await change()
+            except KubeError as error:
+                if not (error.is_denied or error.is_invalid):
+                    raise
+                self._notes.warn(error.message)
+                return False
+            return True
+
+        return await self.request(try_change)
+
+    def _on_error(self, reason: str, message: str) -> None:
+        self.since = None
+        self._notes.block(reason, message)

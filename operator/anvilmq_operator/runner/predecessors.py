@@ -1,0 +1,122 @@
+"""Lists the pods that a new pod follows, without I/O. It must not start while one whose attempt has ended may run."""
+
+from __future__ import annotations
+
+import enum
+import itertools
+from collections.abc import Collection, Iterator
+from typing import Final, NamedTuple
+
+from anvilmq.context import Job
+from anvilmq.pods import attempt, lineage
+from anvilmq.pods.lineage import Lineage
+from anvilmq_proto.v1 import types_pb2
+from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_FOR_EACH, FlowTree
+
+WIDE_LOOP: Final = 10
+"""In a loop that runs this many items at a time, an item does not follow the other items of its run."""
+_MAX_LISTED_JOBS: Final = 50
+
+
+class Kind(enum.Enum):
+    """Why a pod follows others."""
+
+    OWN_JOB = enum.auto()
+    GROUP = enum.auto()
+    SCHEDULER = enum.auto()
+    """This applies only if the scheduler's current policy forbids overlap."""
+    SLOT = enum.auto()
+    DEPENDENCY = enum.auto()
+    CLEANUP = enum.auto()
+    RETRIED_RUN = enum.auto()
+    """A retry can restart a step while the pod of a later one, such as its rollback, is terminating."""
+
+
+class Predecessor(NamedTuple):
+    """The Jobs and pods that match a label selector."""
+
+    kind: Kind
+    selector: str
+
+
+def of_job(job_id: str) -> Predecessor:
+    """Return the attempts of one job."""
+    return Predecessor(Kind.OWN_JOB, f"{attempt.JOB_ID}={job_id}")
+
+
+def find(job: Job, nodes: Lineage, unsettled: Collection[str] | None, *, is_first_pod: bool) -> tuple[Predecessor, ...]:
+    """Return everything that a job's next pod follows.
+
+    Args:
+        job: The job that needs a pod.
+        nodes: Its lineage, if it belongs to a flow.
+        unsettled: The IDs of its dependencies whose pods may have outlived them, or None if they are not known.
+        is_first_pod: Whether the job has never had a pod.
+    """
+    labels = attempt.relations(job.id, job.queue, job.group_id, job.scheduler)
+    whole_flow = f"{attempt.FLOW_ID}={job.flow_id}"
+    is_wide = _width(nodes) >= WIDE_LOOP
+    predecessors = [Predecessor(Kind.CLEANUP, selector) for selector in lineage.cleaned_graphs(nodes)]
+    if not is_first_pod:
+        predecessors.append(of_job(job.id))
+    if job.group_id:
+        predecessors.append(Predecessor(Kind.GROUP, f"{attempt.GROUP_HASH}={labels[attempt.GROUP_HASH]}"))
+    if job.scheduler:
+        selector = f"{attempt.SCHEDULER_HASH}={labels[attempt.SCHEDULER_HASH]}"
+        if is_wide:
+            # Otherwise, each item would ask the broker about every other item that is running.
+            selector += f",{attempt.FLOW_ID}!={job.flow_id}"
+        predecessors.append(Predecessor(Kind.SCHEDULER, selector))
+    for slot, holder in attempt.slot_labels(job.headers).items():
+        predecessors.append(Predecessor(Kind.SLOT, f"{slot},{slot}!={holder}"))
+    if unsettled is None or len(unsettled) > _MAX_LISTED_JOBS:
+        predecessors.append(Predecessor(Kind.DEPENDENCY, whole_flow))
+    elif unsettled:
+        predecessors.append(Predecessor(Kind.DEPENDENCY, f"{attempt.JOB_ID} in ({','.join(sorted(unsettled))})"))
+    if nodes and nodes[-1].root.job.starts_before_retry and not is_wide:
+        predecessors.append(Predecessor(Kind.RETRIED_RUN, whole_flow))
+    return tuple(predecessors)
+
+
+def dependencies(step: FlowTree, graph: FlowTree) -> list[FlowTree] | None:
+    """Return the siblings that a step depends on, directly or not, or None if one of them is missing."""
+    siblings = {child.job.node_key: child for child in graph.children}
+    names = list(step.step.depends_on)
+    for name in names:
+        if name not in siblings:
+            return None
+        names += [other for other in siblings[name].step.depends_on if other not in names]
+    return [siblings[name] for name in names]
+
+
+def unsettled_jobs(tree: FlowTree) -> set[str] | None:
+    """Return the jobs in a subtree whose pods may have outlived them, or None if part of it is missing."""
+    nodes = list(_walk(tree))
+    if any(node.truncated for node in nodes):
+        return None
+    return {node.job.job_id for node in nodes if _is_unsettled(node.job)}
+
+
+def _is_unsettled(job: types_pb2.Job) -> bool:
+    # A runner completes a job only after all of its pods have stopped. A step that is marked as done has a message.
+    was_completed_by_worker = job.state == types_pb2.JOB_STATE_COMPLETED and not job.finish_message
+    return job.starts > 0 and not job.jobless and not was_completed_by_worker
+
+
+def _walk(tree: FlowTree) -> Iterator[FlowTree]:
+    yield tree
+    for child in tree.children:
+        yield from _walk(child)
+
+
+def _width(nodes: Lineage) -> int:
+    """Return how many items the loops around a step can run at a time."""
+    width = 1
+    for loop, item in itertools.pairwise(nodes):
+        if loop.root.step.kind != STEP_KIND_FOR_EACH:
+            continue
+        # The broker reports only the unfinished items. An item's key is its position, which also bounds their number.
+        key = item.root.job.node_key
+        items = max(loop.root.job.pending_children, int(key) + 1 if key.isdecimal() else 1)
+        width *= min(items, loop.root.step.parallelism or items)
+    return width

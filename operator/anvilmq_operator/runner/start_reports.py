@@ -1,0 +1,79 @@
+"""Explains why an attempt's pod has not started, and applies `startTimeoutSeconds`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from anvilmq.outcomes import HandlerFailed
+from anvilmq.pods.notes import Notes
+from anvilmq.runner.output import with_detail
+from anvilmq_operator.plan import attempts, pods
+from anvilmq_operator.plan.pods import Live
+from anvilmq_operator.runner.cluster import Cluster
+from anvilmq_operator.runner.patience import Patience
+from anvilmq_operator.runner.workspaces import StepWorkspace
+
+RECHECK_S: Final = 5.0
+"""Some reasons for not starting appear only in Events, which are not watched."""
+SLOW_START_S: Final = 30.0
+"""A pod that gives no reason for not starting is reported as blocked after this long."""
+
+
+class StartReports:
+    """Measures how long a pod has been waiting to start."""
+
+    def __init__(
+        self, cluster: Cluster, workspace: StepWorkspace, notes: Notes, patience: Patience, timeout_s: int
+    ) -> None:
+        self._cluster = cluster
+        self._workspace = workspace
+        self._notes = notes
+        self._patience = patience
+        self._timeout_s = timeout_s
+        self._began_at: float | None = None
+
+    def reset(self) -> None:
+        """End the current wait."""
+        self._began_at = None
+
+    def waited_s(self) -> float:
+        """Return the length of the current wait, which starts with the first call."""
+        now = self._cluster.now()
+        if self._began_at is None:
+            self._began_at = now
+        return now - self._began_at
+
+    def is_overdue(self) -> bool:
+        return 0 < self._timeout_s <= self.waited_s()
+
+    def check_timeout(self, cause: str) -> None:
+        """Raise HandlerFailed if the wait is too long."""
+        if self.is_overdue():
+            raise HandlerFailed(with_detail(f"the pod did not start within {self._timeout_s} seconds", cause))
+
+    def recheck_s(self, longest_s: float) -> float:
+        """Return the time until the next report, which grows with the wait."""
+        interval_s = max(RECHECK_S * self._cluster.pace, self.waited_s() / 20)
+        return min(interval_s, longest_s, self._timeout_s or longest_s)
+
+    async def report(self, job: Live, pod: Live | None) -> str:
+        """Report what delays the pod, and return it."""
+        recently = self._cluster.now() - RECHECK_S / 2
+        waited_s = self.waited_s()
+        if pod is not None:
+            cause = attempts.start_problem(pod)
+        else:
+            cause = "the Job is suspended" if job["spec"].get("suspend") else ""
+        if cause or waited_s >= RECHECK_S:
+            cause = await self._patience.request(lambda: self._workspace.start_problem(job, recently)) or cause
+        if not cause and waited_s >= min(RECHECK_S, self._timeout_s or RECHECK_S):
+            warning = await self._patience.request(lambda: self._cluster.last_warning(pod or job, recently))
+            cause = pods.without_subject(warning)
+        if not cause and waited_s >= SLOW_START_S:
+            node = pod["spec"].get("nodeName") if pod else None
+            cause = f"node {node} has not started its containers" if node else "Kubernetes has not placed it on a node"
+        if cause:
+            self._notes.block("PodNotStarting", f"the pod cannot start yet: {cause}")
+        else:
+            self._notes.unblock()
+        return cause

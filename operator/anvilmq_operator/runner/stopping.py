@@ -1,0 +1,131 @@
+"""Makes an attempt wait for pods to stop: those that it follows before it starts, and its own before it reports."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from anvilmq import Anvil, errors
+from anvilmq.context import Job
+from anvilmq.outcomes import HandlerFailed
+from anvilmq.pods import attempt, pod_status
+from anvilmq.pods.handlers import Handler
+from anvilmq.pods.lineage import Lineage
+from anvilmq.pods.notes import Notes
+from anvilmq_operator.plan import attempts, pods
+from anvilmq_operator.plan.pods import Live
+from anvilmq_operator.runner import cluster, dependencies, predecessors
+from anvilmq_operator.runner.cleanup import Cleaner
+from anvilmq_operator.runner.cluster import Cluster
+from anvilmq_operator.runner.patience import Patience
+from anvilmq_operator.runner.predecessors import Kind, Predecessor
+from anvilmq_operator.runner.time_limits import time_limit
+from anvilmq_operator.runner.watches import Watches
+
+REPORT_AFTER_S: Final = 60.0
+"""An attempt reports its outcome this long after its pod's grace period, even if the pod has not terminated."""
+_DEFAULT_GRACE_S: Final = 30
+_TIMEOUT_MARGIN_S: Final = 2.0
+
+
+class Stopping:
+    """The waits of one attempt."""
+
+    def __init__(
+        self,
+        kubernetes: Cluster,
+        watches: Watches,
+        cleaner: Cleaner,
+        app: Anvil,
+        handler: Handler,
+        job: Job,
+        notes: Notes,
+        patience: Patience,
+    ) -> None:
+        self._cluster = kubernetes
+        self._watches = watches
+        self._cleaner = cleaner
+        self._app = app
+        self._handler = handler
+        self._job = job
+        self._notes = notes
+        self._patience = patience
+
+    async def wait_for_predecessors(self, nodes: Lineage, *, is_first_pod: bool) -> None:
+        """Wait until no pod of an ended attempt that the next pod follows may be running."""
+        unsettled = await self._patience.request(partial(self._find_unsettled, nodes))
+        await self.wait_for(predecessors.find(self._job, nodes, unsettled, is_first_pod=is_first_pod))
+
+    async def wait_for(self, earlier: tuple[Predecessor, ...]) -> None:
+        """Stop the ended attempts among some predecessors, and wait until their pods have terminated or are lost."""
+        if not earlier:
+            return
+        is_cleanup = any(one.kind is Kind.CLEANUP for one in earlier)
+        stop = partial(self._cleaner.stop_ended, earlier, self._job.scheduler)
+        while self.must_wait_for(await self._patience.shared_read(earlier, stop), is_cleanup=is_cleanup):
+            await self._patience.pause(cluster.RETRY_S)
+
+    async def halt(self, job_name: str, annotations: Mapping[str, str]) -> bool:
+        """Make Kubernetes stop a Job's pods and start no others, and record why. Return whether that was allowed."""
+        change = partial(self._cluster.patch_job, job_name, {}, annotations, spec={"parallelism": 0})
+        return await self._patience.unless_refused(change)
+
+    async def end(self, job_name: str, error: HandlerFailed | None) -> None:
+        """Wait for a limited time until a Job's pods have terminated. If the attempt has failed, stop them first."""
+        with contextlib.suppress(TimeoutError):
+            async with time_limit(self._cluster.clock) as limit:
+                limit.expire_in(self._max_wait_s())
+                is_halted = error is not None and await self.halt(job_name, attempts.verdict_record(error))
+                while True:
+                    listed = await self._patience.request(lambda: self._cluster.pods(f"{attempt.JOB_NAME}={job_name}"))
+                    if not self.must_wait_for([pod for pod in listed if is_halted or pods.is_deleting(pod)]):
+                        return
+                    await self._patience.pause(cluster.RETRY_S)
+
+    def must_wait_for(self, stopping: Sequence[Live], *, is_cleanup: bool = False) -> bool:
+        """Return whether one of the pods may still be running, and report it."""
+        timeout_s = self._handler.lost_pod_timeout_seconds
+        now_ms = self._cluster.clock.wall_ms()
+        for pod in stopping:
+            subject = f"pod {pod['metadata']['name']} on node {pod['spec'].get('nodeName', 'none')}"
+            if attempts.may_be_running(pod, timeout_s, now_ms):
+                # CleanupDeferred restarts the time limit of clean-up, so it is only for a wait that is sure to end.
+                will_end = pods.is_deleting(pod) and attempts.may_be_running(pod, timeout_s or 1, now_ms)
+                reason = "CleanupDeferred" if is_cleanup and will_end else "PodTerminating"
+                self._notes.block(reason, f"waiting for {subject} to terminate")
+                return True
+            if not pod_status.is_finished(pod):
+                self._notes.warn(f"{subject} did not terminate in time, so it is considered lost")
+        return False
+
+    def _max_wait_s(self) -> float:
+        grace_s = (self._handler.pod or {}).get("spec", {}).get("terminationGracePeriodSeconds")
+        wait_s = REPORT_AFTER_S + (grace_s if isinstance(grace_s, int) else _DEFAULT_GRACE_S)
+        if self._job.deadline is None:
+            return wait_s
+        # The broker's timeout would replace the outcome. The pods that follow this one still wait for it.
+        left_s = self._job.deadline.timestamp() - self._cluster.clock.wall_ms() / 1_000
+        return min(wait_s, left_s - _TIMEOUT_MARGIN_S)
+
+    async def _find_unsettled(self, nodes: Lineage) -> set[str] | None:
+        if not self._job.flow_id:
+            return set()
+        unsettled = await dependencies.find_unsettled(self._app, self._cluster.shared, nodes, self._patience.since)
+        if unsettled is None:
+            return None
+        # The broker no longer knows the place of a job that was deleted by force, or by a retry of its loop.
+        for job_id in self._watches.unfollowed_jobs(self._job.flow_id):
+            if await self._cluster.shared.read(("removed", job_id), partial(self._is_removed, job_id)):
+                unsettled.add(job_id)
+        return unsettled
+
+    async def _is_removed(self, job_id: str) -> bool:
+        try:
+            await self._cleaner.fetch(job_id)
+        except errors.NotFound:
+            return True
+        except (errors.InvalidArgument, errors.PermissionDenied):
+            return False
+        return False

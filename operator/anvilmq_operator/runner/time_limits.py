@@ -1,0 +1,42 @@
+"""A timeout that follows an injected clock."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+from anvilmq_operator.clock import Clock
+
+
+class TimeLimit:
+    """The limit of a `time_limit` block, which has none until `expire_in` is called."""
+
+    def __init__(self, clock: Clock, timeout: asyncio.Timeout) -> None:
+        self._clock = clock
+        self._timeout = timeout
+        self._timer: asyncio.Task[None] | None = None
+
+    def expire_in(self, seconds: float) -> None:
+        """Interrupt the block after this time. Only the first call has an effect."""
+        if self._timer is None:
+            self._timer = asyncio.create_task(self._expire(seconds))
+
+    def cancel(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    async def _expire(self, seconds: float) -> None:
+        await self._clock.sleep(max(seconds, 0))
+        self._timeout.reschedule(0)
+
+
+@contextlib.asynccontextmanager
+async def time_limit(clock: Clock) -> AsyncIterator[TimeLimit]:
+    """Like `asyncio.timeout`, raise TimeoutError if the block outlasts its limit."""
+    async with asyncio.timeout(None) as timeout:
+        limit = TimeLimit(clock, timeout)
+        try:
+            yield limit
+        finally:
+            limit.cancel()
