@@ -15,7 +15,10 @@ from anvilmq_operator.model import SecretName
 
 REVISION: Final = "ControllerRevision"
 PLACEHOLDER: Final = "/."
-"""Part of the name of a handler that never runs, and only keeps the runner able to run a template's older steps."""
+"""Part of the name of a handler that never runs, and only keeps its queue in the pool.
+
+That lets the runner run a template's older steps, or reminds the operator to clean up after a deleted resource.
+"""
 
 
 def revision_name(template_uid: str, spec_hash: str) -> str:

@@ -18,6 +18,7 @@ from anvilmq_operator.clock import Clock
 from anvilmq_operator.controllers.managed_pool import ManagedPools
 from anvilmq_operator.controllers.notices import Notices
 from anvilmq_operator.controllers.registry import Registry
+from anvilmq_operator.controllers.run_line import RunLine
 from anvilmq_operator.controllers.workqueue import Backoff, Workqueue
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import view
@@ -55,6 +56,7 @@ class Context:
         self.events = Events(api, clock, settings.pod_name)
         self.statuses = StatusWriter(api, clock)
         self.registry = Registry()
+        self.run_line = RunLine(api, self.registry, self._queue_now)
         self.managed_pools = ManagedPools(settings, api, brokers, self.registry, clock, self.events)
         self.notices = Notices(settings, api, brokers, clock, telemetry)
         self.log = structlog.get_logger("anvilmq.operator")
@@ -74,13 +76,13 @@ class Context:
         """
         key = resource.key
         self.notices.observe(resource)
+        if key.kind == model.FLOW_RUN:
+            self.run_line.observe(resource)
         before = self.registry.brokers.get(key.namespace)
         if not self.registry.remember(resource):
             return
         if key.kind == model.FLOW_TEMPLATE:
             self.queue_dependents(key)
-            for outer in self.registry.outer_templates(key.namespace, key.name):
-                self.queue.add(outer)  # Its warning about a shared workspace may have changed.
             return
         after = self.registry.brokers[key.namespace]
         if self.misses_failed_runs(after) != (before is not None and self.misses_failed_runs(before)):
@@ -97,8 +99,14 @@ class Context:
 
     def queue_dependents(self, template: model.Key) -> None:
         """Queue the resources that a change of the template can affect."""
-        for user in self.registry.dependents_of(template.namespace, template.name):
-            self.queue.add(user)
+        users = self.registry.dependents_of(template.namespace, template.name)
+        outer_templates = self.registry.outer_templates(template.namespace, template.name)
+        for key in (*users, *outer_templates):
+            self.registry.sent.discard(key)  # The broker must check it against the template again.
+            self.queue.add(key)
+
+    def _queue_now(self, key: model.Key) -> None:
+        self.queue.add(key)
 
     async def broker(self, namespace: str) -> BrokerView:
         """Return the namespace's Broker. Confirm a cache miss with the API server at most every 5 seconds."""

@@ -95,10 +95,25 @@ async def delete_or_release(ctx: Context, key: model.Key, name: str, owner: type
         await ctx.brokers.call(namespace, "ReleaseDefinition", lambda admin: admin.release_definition(release))
     else:
         await KINDS[key.kind].delete(ctx, namespace, name, owner)
+        if key.kind == model.FLOW_TEMPLATE:
+            ctx.queue_dependents(key)
 
 
 async def _send(kind: Kind) -> dict[str, Any] | None:
     """Send the definition and return the new status, or None to leave the status unchanged."""
+    key, sent = kind.resource.key, kind.ctx.registry.sent
+    # This is noted first, so that a template which changes during the call can take it back.
+    sent.add(key)
+    status = None
+    try:
+        status = await _upsert(kind)
+    finally:
+        if status is None:
+            sent.discard(key)
+    return status
+
+
+async def _upsert(kind: Kind) -> dict[str, Any] | None:
     ctx, resource = kind.ctx, kind.resource
     now = ctx.clock.wall_ms()
     try:
@@ -122,8 +137,6 @@ async def _send(kind: Kind) -> dict[str, Any] | None:
     if outcome == types_pb2.UPSERT_OUTCOME_STALE_GENERATION:
         return None
     ctx.registry.rejected.pop(resource.key, None)
-    if plan.has_references(resource):
-        ctx.registry.sent.add(resource.key)
     if (problem := await _publish_handlers(ctx, resource)) is not None:
         return plan.failed(resource, problem, now)
     return plan.applied(resource, ctx.registry.with_hazard(resource.key, stored), ctx.clock.wall_ms())
@@ -166,10 +179,13 @@ def _rejected(kind: Kind, verdict: Verdict) -> dict[str, Any] | None:
     ctx, resource = kind.ctx, kind.resource
     now = ctx.clock.wall_ms()
     if verdict.is_final:
-        ctx.registry.rejected[resource.key] = plan.rejection(resource, kind.broker)
+        if plan.is_lasting(resource, verdict):
+            ctx.registry.rejected[resource.key] = plan.rejection(resource, kind.broker)
         return plan.failed(resource, verdict, now)
     if verdict.reason in kind.resync_reasons:
         # Schedule one retry for the whole namespace instead of one per waiting resource.
         ctx.retry_resync(resource.key.namespace)
+    if verdict.reason is Reason.TEMPLATE_NOT_READY and ctx.registry.lacks_inner_template(resource.key):
+        return plan.failed(resource, verdict, now)
     # A definition that is already applied stays Ready during a broker outage.
     return None if plan.is_applied(resource) else plan.failed(resource, verdict, now)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 from collections import defaultdict
 from typing import Final
 
@@ -21,7 +20,7 @@ from anvilmq_operator.clients.events import Events
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.clock import Clock
-from anvilmq_operator.controllers.registry import Registry
+from anvilmq_operator.controllers.registry import DryRun, Registry
 from anvilmq_operator.controllers.removed_handlers import RemovedHandlers
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import definition, drift, pods
@@ -77,7 +76,7 @@ class ManagedPools:
         return await self._check(resource.key, _handlers(resource))
 
     async def _check(self, key: model.Key, handlers: list[Manifest]) -> tuple[Verdict | None, str]:
-        denial = ""
+        denial = warning = ""
         if handlers and not self._settings.runs_handlers:
             return Verdict(Reason.HANDLERS_DISABLED, _DISABLED), ""
         for handler in (model.parse(item, Handler) for item in handlers):
@@ -99,16 +98,19 @@ class ManagedPools:
                 return Verdict(Reason.INVALID_TEMPLATE, f"{field}: {error}"), ""
             except KubeError as error:
                 message = f"{field}: {pods.without_subject(error.message)}"
-                if error.is_denied:
-                    # The resource's own running pod can be what fills a quota.
-                    denial = denial if error.is_over_quota else message
+                if error.is_over_quota:
+                    continue  # The resource's own running pod can be what fills the quota.
+                if error.is_denied and attempt.has_sample_values(handler):
+                    warning = pods.sample_warning(field, error.message)
+                elif error.is_denied:
+                    denial = message
                 elif error.is_invalid:
                     remedy = pod_references.rejection_remedy(handler.pod, message) if step else ""
                     return Verdict(Reason.INVALID_TEMPLATE, message + remedy), ""
                 else:
                     raise
-        self._registry.dry_runs[key] = (self._clock.monotonic_ms(), denial)
-        return None, denial
+        self._registry.dry_runs[key] = DryRun(self._clock.monotonic_ms(), denial, warning)
+        return None, denial or warning
 
     async def publish(self, resource: model.Resource) -> None:
         """Replace a resource's handlers in the pool. Raises KubeError or PoolTaken."""
@@ -182,8 +184,8 @@ class ManagedPools:
             if PLACEHOLDER not in item["name"]:
                 by_uid[item["owner"]["uid"]].append(item)
         for entry in self._registry.of(namespace, *OWNER_KINDS):
-            checked_ms, denial = self._registry.dry_runs.get(entry.key, (-math.inf, ""))
-            is_due = denial or self._clock.monotonic_ms() - checked_ms >= DRY_RUN_EVERY_MS
+            dry_run = self._registry.dry_run(entry.key)
+            is_due = dry_run.denial or self._clock.monotonic_ms() - dry_run.checked_ms >= DRY_RUN_EVERY_MS
             if is_due and entry.synced and entry.uid in by_uid:
                 await self._check(entry.key, by_uid[entry.uid])
 
@@ -202,7 +204,8 @@ class ManagedPools:
         has_access = reads_revisions or any("pod" in item for item in before)
         handlers = await self._merge(namespace, before, changes, existing, has_access=has_access)
         # Cancel first, so that the next sync repeats a cancellation that the operator did not live to send.
-        await self._cancel_removed(namespace, before, handlers, has_access=has_access)
+        handlers += await self._cancel_removed(namespace, before, handlers, has_access=has_access)
+        handlers.sort(key=lambda item: item["name"])
         if not handlers:
             if live is not None:
                 await self._kube.delete(model.WORKER_POOL, namespace, MANAGED_POOL, live["metadata"]["uid"])
@@ -231,18 +234,26 @@ class ManagedPools:
             handlers += current
             if has_access and kind == model.FLOW_TEMPLATE:
                 handlers += await self._placeholders(namespace, name, before, current)
-        return sorted(handlers, key=lambda item: item["name"])
+        return handlers
 
     async def _cancel_removed(
         self, namespace: str, before: list[Manifest], handlers: list[Manifest], *, has_access: bool
-    ) -> None:
-        """Cancel the jobs of removed handlers, unless the runner will still take them and report the removal."""
+    ) -> list[Manifest]:
+        """Cancel the jobs of removed handlers, unless the runner will still take them and report the removal.
+
+        Returns a placeholder for each queue whose clean-up is unfinished. It makes the next sync try again, even after a
+        restart of the operator.
+        """
         names, queues = {item["name"] for item in handlers}, {item["queues"][0] for item in handlers}
         removed = [item for item in before if item["name"] not in names]
+        placeholders = []
         for item in {item["queues"][0]: item for item in removed if item["queues"][0] not in queues}.values():
-            await self._removed_handlers.cancel_jobs(namespace, item, is_last=True)
+            is_done = await self._removed_handlers.clean_up(namespace, item)
+            if not is_done:
+                placeholders.append(item | {"name": f"{item['owner']['name']}{PLACEHOLDER}removed"})
         for item in (item for item in removed if item["queues"][0] in queues and not has_access):
-            await self._removed_handlers.cancel_jobs(namespace, item, is_last=False)
+            await self._removed_handlers.cancel_step_jobs(namespace, item)
+        return placeholders
 
     async def _placeholders(
         self, namespace: str, template: str, before: list[Manifest], current: list[Manifest]

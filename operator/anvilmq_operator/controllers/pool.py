@@ -90,7 +90,7 @@ class PoolController:
         waiting_for = ""
         try:
             deployment = await self._apply(resource, state, deployment)
-            problem = await self._check_templates(state) or problem
+            problem = await self._check_templates(resource, state) or problem
         except model.Malformed as error:
             problem = Verdict(Reason.INVALID_SPEC, str(error))
         except _NameConflict as error:
@@ -251,7 +251,7 @@ class PoolController:
             if live is not None and _is_owned(live, pool):
                 await self._ctx.kube.delete(kind, pool.namespace, live["metadata"]["name"], live["metadata"]["uid"])
 
-    async def _check_templates(self, state: _State) -> Verdict | None:
+    async def _check_templates(self, resource: model.Resource, state: _State) -> Verdict | None:
         """Validate the pod templates. The other handlers keep working while one of them is invalid.
 
         A managed handler is validated with its own resource instead.
@@ -260,13 +260,15 @@ class PoolController:
             handler.name: handler for handler in state.spec.handlers if handler.pod is not None and not handler.owner
         }
         changed = [name for name, handler in handlers.items() if state.valid.get(name) != handler]
-        messages = await asyncio.gather(*(self._template_error(state.pool, handlers[name]) for name in changed))
+        messages = await asyncio.gather(
+            *(self._template_error(resource, state.pool, handlers[name]) for name in changed)
+        )
         invalid = {name: message for name, message in zip(changed, messages, strict=True) if message}
         state.valid = {name: handler for name, handler in handlers.items() if name not in invalid}
         summary = "; ".join(f"handler {name}: {message}" for name, message in invalid.items())
         return Verdict(Reason.INVALID_TEMPLATE, summary) if invalid else None
 
-    async def _template_error(self, pool: Pool, handler: Handler) -> str:
+    async def _template_error(self, resource: model.Resource, pool: Pool, handler: Handler) -> str:
         try:
             await self._ctx.kube.create("Pod", attempt.sample_pod(pool, handler), dry_run=True)
         except model.Malformed as error:
@@ -275,7 +277,13 @@ class PoolController:
             if not (error.is_invalid or error.is_denied):
                 raise
             # A full quota delays pods, but does not make their template invalid.
-            return "" if "exceeded quota" in error.message else pods.without_subject(error.message)
+            if error.is_over_quota:
+                return ""
+            if error.is_denied and attempt.has_sample_values(handler):
+                warning = pods.sample_warning(f"handler {handler.name}", error.message)
+                await self._ctx.events.post(resource, Reason.REQUEST_DENIED, warning, warning=True)
+                return ""
+            return pods.without_subject(error.message)
         return ""
 
     async def _inspect_workers(self, key: model.Key, deployment: Manifest) -> tuple[Verdict | None, str]:

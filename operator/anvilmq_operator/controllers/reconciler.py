@@ -59,6 +59,8 @@ class Reconciler:
             if self._ctx.registry.record_event(resource):
                 self._ctx.queue.add(resource.key)
             self._ctx.remember(resource)
+            if kind == model.FLOW_RUN:
+                self._ctx.run_line.note_event(resource.key, type)
 
     async def load_brokers(self) -> None:
         """Cache all Brokers before the watches start. Raises KubeError."""
@@ -95,6 +97,8 @@ class Reconciler:
             ctx.queue.add(removal)
         if key.kind == model.FLOW_TEMPLATE:
             ctx.queue_dependents(key)
+        elif key.kind == model.FLOW_RUN and key not in ctx.registry.entries:
+            ctx.run_line.forget(key)
         elif key.kind == model.WORKER_POOL:
             ctx.queue.add(key)
             if key.name == MANAGED_POOL and ctx.managed_pools.is_used(key.namespace):
@@ -155,8 +159,9 @@ class Reconciler:
             # Wait for any in-flight upsert, which could otherwise recreate the definition.
             async with self._lock(removal.resource.key):
                 if removal.resource.key.kind == model.FLOW_RUN:
+                    # After an error, the work queue repeats this.
+                    await run_controller.cancel_deleted(self._ctx, removal.resource)
                     del self._ctx.registry.removals[key]
-                    await run_controller.cancel_once(self._ctx, removal.resource)
                 else:
                     await definition_controller.remove(self._ctx, key)
 

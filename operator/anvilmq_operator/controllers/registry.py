@@ -5,6 +5,7 @@ The cache can be stale. Check with the API server before concluding that a resou
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from typing import Any
@@ -58,6 +59,7 @@ class Entry(msgspec.Struct, frozen=True):
     health_message: str = ""
     has_handlers: bool = False
     has_references: bool = False
+    uses_templates: bool = False
     pins_runs: bool = False
     overdue_at_ms: int = 0
     is_overdue: bool = False
@@ -78,6 +80,20 @@ class PollResult(msgspec.Struct, frozen=True):
     blocker: str = ""
     steps: list[dict[str, Any]] | None = None
     warnings: list[str] | None = None
+
+
+class DryRun(msgspec.Struct, frozen=True):
+    """The last check of a resource's pods.
+
+    Attributes:
+        checked_ms: Its time on the monotonic clock.
+        denial: Why the cluster refused a pod as it was written.
+        warning: Why it refused a pod in which the operator had to invent a value. Real pods may still be accepted.
+    """
+
+    checked_ms: float = -math.inf
+    denial: str = ""
+    warning: str = ""
 
 
 class Removal(msgspec.Struct, frozen=True):
@@ -101,12 +117,11 @@ class Registry:
         self.stored: dict[model.Key, Stored | None] = {}
         """The broker's copy of each resource, as fetched by a resync. None means that the broker has no copy."""
         self.sent: set[model.Key] = set()
-        """The templates with references that this process has sent since their broker last became ready."""
+        """The definitions that this process has sent since their broker became ready and their templates changed."""
         self.flows: dict[model.Key, PollResult] = {}
         self.finished_runs: dict[model.Key, str] = {}
         """The ID of each scheduler's latest run, if it is known to have finished."""
-        self.dry_runs: dict[model.Key, tuple[float, str]] = {}
-        """When each resource's pods were last checked, on the monotonic clock, and why the cluster refused one."""
+        self.dry_runs: dict[model.Key, DryRun] = {}
         self.active_cronjobs: dict[str, set[str]] = {}
         """The names of each namespace's CronJobs that are not suspended."""
         self.removals: dict[model.Key, Removal] = {}
@@ -157,9 +172,21 @@ class Registry:
             self.outlines[key.namespace].pop(key.name, None)
 
     def may_be_outdated(self, key: model.Key) -> bool:
-        """Return whether the broker's copy may be an earlier release's conversion of the same spec."""
+        """Return whether an applied definition must be sent again.
+
+        The broker's copy may be an earlier release's conversion of its spec, or may no longer match its templates.
+        """
         entry = self.entries[key]
-        return entry.has_references and entry.synced and not entry.paused and key not in self.sent
+        if entry.template:
+            template = self.templates.get((key.namespace, entry.template))
+            if template is None or not template.hash:
+                return False
+        can_change = entry.has_references or entry.uses_templates
+        return can_change and entry.synced and not entry.paused and key not in self.sent
+
+    def dry_run(self, key: model.Key) -> DryRun:
+        """Return the last check of a resource's pods."""
+        return self.dry_runs.get(key, DryRun())
 
     def forget_broker(self, namespace: str) -> None:
         """Mark the namespace's Broker as missing."""
@@ -192,7 +219,7 @@ class Registry:
         if key.kind != model.JOB_SCHEDULER or (entry := self.entries.get(key)) is None:
             return stored
         owner = model.Key(model.FLOW_TEMPLATE, key.namespace, entry.template) if entry.template else key
-        _, denial = self.dry_runs.get(owner, (0, ""))
+        denial = self.dry_run(owner).denial
         pool = self.entries.get(model.Key(model.WORKER_POOL, key.namespace, MANAGED_POOL))
         hazard = None
         if denial:
@@ -244,6 +271,25 @@ class Registry:
             level = {name for name, one in outlines.items() if any(inner in level for inner, _ in one.nested)} - names
             names |= level
         return [model.Key(model.FLOW_TEMPLATE, namespace, name) for name in sorted(names)]
+
+    def inner_templates(self, namespace: str, template: str) -> list[str]:
+        """Return a template's name, and the names of those that it runs at any depth."""
+        outlines = self.outlines[namespace]
+        names = [template]
+        for name in names:
+            if name in outlines:
+                names += {inner for inner, _ in outlines[name].nested}.difference(names)
+        return names
+
+    def slots_of(self, namespace: str, template: str) -> set[tuple[str, str]]:
+        """Return the slots that a template's runs can compete for, including those of its nested templates."""
+        views = (self.templates.get((namespace, name)) for name in self.inner_templates(namespace, template))
+        return {one.slots for one in views if one is not None and one.slots is not None}
+
+    def lacks_inner_template(self, key: model.Key) -> bool:
+        """Return whether a template runs another one that does not exist."""
+        names = self.inner_templates(key.namespace, key.name) if key.kind == model.FLOW_TEMPLATE else []
+        return any((key.namespace, name) not in self.templates for name in names)
 
     def _remember_broker(self, broker: model.Resource) -> bool:
         namespace = broker.key.namespace
@@ -298,6 +344,7 @@ def entry_of(resource: model.Resource) -> Entry:
         health_message=conditions.find(resource.status, Condition.RUNS_HEALTHY).get("message", ""),
         has_handlers=is_definition and definition.has_handlers(resource),
         has_references=definition.has_references(resource),
+        uses_templates=definition.uses_templates(resource),
         pins_runs=definition.pins_runs(resource),
         overdue_at_ms=0
         if resource.spec.get("suspend")

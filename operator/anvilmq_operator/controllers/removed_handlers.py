@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -11,6 +11,7 @@ import structlog
 
 from anvilmq import errors
 from anvilmq.manifests import inline
+from anvilmq.pods import attempt
 from anvilmq.tooling.paging import all_pages
 from anvilmq_operator import model
 from anvilmq_operator.clients import runs
@@ -18,10 +19,13 @@ from anvilmq_operator.clients.events import Events
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.clients.rpc import PAGE, Brokers
 from anvilmq_operator.controllers.registry import Registry
-from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2
+from anvilmq_operator.plan.view import BrokerState
+from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, types_pb2
 
 _UNFINISHED: Final = [f"JOB_STATE_{state}" for state in ("WAITING", "DELAYED", "ACTIVE", "WAITING_CHILDREN")]
 _WITH_JOBS: Final = (flow_service_pb2.STEP_KIND_JOB, flow_service_pb2.STEP_KIND_FOR_EACH)
+
+_log = structlog.get_logger("anvilmq.operator")
 
 
 class RemovedHandlers:
@@ -33,28 +37,57 @@ class RemovedHandlers:
         self._registry = registry
         self._events = events
 
-    async def cancel_jobs(self, namespace: str, handler: Mapping[str, Any], *, is_last: bool) -> None:
-        """Cancel a handler's jobs. The last one of a template takes the steps of every revision. Raises KubeError."""
+    async def clean_up(self, namespace: str, handler: Mapping[str, Any]) -> bool:
+        """Cancel the jobs of a resource that has lost its last handler. Return False if this must be repeated.
+
+        Raises KubeError.
+        """
         (queue,), owner = handler["queues"], handler["owner"]
+        broker = self._registry.brokers.get(namespace)
+        if queue in self._registry.pooled_queues(namespace) or (broker and broker.state is BrokerState.MISSING):
+            return True
+        try:
+            # This is read first, because a deleted resource can get new runs for as long as the broker has its copy.
+            can_get_runs = await self._is_orphan_stored(namespace, owner)
+            if owner["kind"] == model.FLOW_TEMPLATE:
+                await self._fail_runs(namespace, owner, "")
+            else:
+                await self._cancel_scheduled(namespace, queue, owner)
+        except errors.AnvilError as error:
+            _log.info("removal_failed", queue=queue, error=str(error))
+            return False
+        return not can_get_runs
+
+    async def cancel_step_jobs(self, namespace: str, handler: Mapping[str, Any]) -> None:
+        """Cancel the jobs of one step that was removed from a template. Raises KubeError."""
+        (queue,) = handler["queues"]
         if queue in self._registry.pooled_queues(namespace):
             return
-        reason = f"{owner['kind']} {owner['name']} no longer defines the job's handler"
         try:
-            if owner["kind"] == model.FLOW_TEMPLATE:
-                await self._fail_runs(namespace, owner, "" if is_last else handler["name"], reason)
-                return
-            request = job_service_pb2.CancelJobsRequest(filter={"queue": queue, "name": handler["name"]}, reason=reason)
-            while (
-                page := await self._brokers.call(namespace, "CancelJobs", lambda admin: admin.cancel_jobs(request))
-            ).more:
-                request.page_token = page.next_page_token
+            await self._fail_runs(namespace, handler["owner"], handler["name"])
         except errors.AnvilError as error:
-            # A broker that is down must not keep a deleted resource's pod available.
-            structlog.get_logger("anvilmq.operator").info("removal_failed", queue=queue, error=str(error))
+            _log.info("removal_failed", queue=queue, error=str(error))
 
-    async def _fail_runs(self, namespace: str, owner: Mapping[str, str], job_name: str, reason: str) -> None:
+    async def _is_orphan_stored(self, namespace: str, owner: Mapping[str, str]) -> bool:
+        """Return whether the broker still has the definition of a resource that was deleted."""
+        if model.Key(owner["kind"], namespace, owner["name"]) in self._registry.entries:
+            return False
+        stored = await self._brokers.definitions(namespace, owner_namespace=namespace, owner_kind=owner["kind"])
+        return any(definition.owner.uid == owner["uid"] for definition in stored)
+
+    async def _cancel_scheduled(self, namespace: str, queue: str, owner: Mapping[str, str]) -> None:
+        request = job_service_pb2.CancelJobsRequest(
+            filter={"queue": queue, "name": owner["name"]}, reason=_reason(owner)
+        )
+        while (
+            page := await self._brokers.call(namespace, "CancelJobs", lambda admin: admin.cancel_jobs(request))
+        ).more:
+            request.page_token = page.next_page_token
+
+    async def _fail_runs(self, namespace: str, owner: Mapping[str, str], job_name: str) -> None:
         """Cancel the steps with this job name, or all of the template's own steps if it is empty."""
         template, (queue, prefix) = owner["name"], inline.step_target(owner["name"], "")
+        reason = _reason(owner)
         specs = {
             item["metadata"]["name"]: item["spec"] async for item in self._kube.list(model.FLOW_TEMPLATE, namespace)
         }
@@ -72,6 +105,10 @@ class RemovedHandlers:
         # A loop or a nested template has no jobs until it starts, so only its flow shows that it needs the handler.
         async for root in self._unfinished_flows(namespace, users):
             steps = [(node, is_cleanup) for node, is_cleanup in _unfinished_nodes(root) if needs_handler(node)]
+            if template not in specs:
+                # These come first, because a repetition can find them only as long as a lost step is unfinished.
+                for node in await self._find_doomed(namespace, root, needs_handler):
+                    await self._cancel_step(namespace, node.job.job_id, reason)
             # Clean-up steps are listed last, and cancelling the other steps first would start them.
             for node, _ in reversed(steps):
                 await self._cancel_step(namespace, node.job.job_id, reason)
@@ -90,6 +127,27 @@ class RemovedHandlers:
             for job in (job for job in page.jobs if job.name.startswith(prefix)):
                 await self._cancel_step(namespace, job.job_id, reason)
 
+    async def _find_doomed(
+        self, namespace: str, root: flow_service_pb2.FlowTree, is_lost: Callable[[flow_service_pb2.FlowTree], bool]
+    ) -> list[flow_service_pb2.FlowTree]:
+        """Return the other steps of each graph that has lost a step and needs a slot, such as a pending approval."""
+        doomed: list[flow_service_pb2.FlowTree] = []
+        for graph in (root, *(node for node, _ in _unfinished_nodes(root))):
+            steps = [step for step in graph.children if not step.job.finished_at_ms]
+            others = [step for step in steps if not (is_lost(step) or step.step.cleanup)]
+            lost = next((step for step in steps if is_lost(step) and not step.step.template), None)
+            if others and lost is not None and await self._needs_slot(namespace, lost.job.job_id):
+                doomed += reversed(others)
+        return doomed
+
+    async def _needs_slot(self, namespace: str, job_id: str) -> bool:
+        request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_FULL)
+        try:
+            job = (await self._brokers.call(namespace, "GetJob", lambda admin: admin.get_job(request))).job
+        except errors.NotFound:
+            return False
+        return bool(attempt.slot_labels(job.headers))
+
     async def _unfinished_flows(self, namespace: str, templates: set[str]) -> AsyncIterator[flow_service_pb2.FlowTree]:
         request = flow_service_pb2.ListFlowsRequest(root_states=_UNFINISHED)
         fetch = partial(self._brokers.call, namespace, "ListFlows", lambda admin: admin.list_flows(request))
@@ -106,6 +164,10 @@ class RemovedHandlers:
         request = job_service_pb2.CancelJobRequest(job_id=job_id, reason=reason, handler_removed=not is_old)
         with contextlib.suppress(errors.NotFound):
             await self._brokers.call(namespace, "CancelJob", lambda admin: admin.cancel_job(request))
+
+
+def _reason(owner: Mapping[str, str]) -> str:
+    return f"{owner['kind']} {owner['name']} no longer defines the job's handler"
 
 
 def _with_outer_templates(template: str, specs: Mapping[str, Mapping[str, Any]]) -> set[str]:

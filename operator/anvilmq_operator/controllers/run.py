@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import random
 from typing import Any, Final
 
@@ -33,6 +32,7 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
     current = resource if resource is not None and polled is None else await observe.resource(ctx.kube, key)
     if current is None:
         ctx.registry.forget(key)
+        ctx.run_line.forget(key)
         return
     ctx.remember(current)
     if current.deleting:
@@ -52,9 +52,13 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
         return
     broker = await ctx.broker(key.namespace)
     name = current.spec["templateRef"]["name"]
+    if not (plan.flow_id(current) or plan.is_finished(current)):
+        await ctx.run_line.complete(key.namespace)
     # Finished runs can outlive their template, and each of them would look for it when the operator starts.
     template = TemplateView(name) if plan.is_finished(current) else await ctx.template(key.namespace, name)
     step = plan.decide(current, broker, template, ctx.clock.wall_ms())
+    if step.submit and (earlier := ctx.run_line.find_ahead(key)):
+        step = plan.Step(status=plan.behind(current, earlier, ctx.clock.wall_ms()))
     if step.needs_broker:
         ctx.needs_broker(key.namespace)
     if step.recheck_ms is not None:
@@ -66,7 +70,11 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
         )
         await ctx.events.post(current, "UnversionedHook", message, warning=True)
     if step.status is not None:
-        written = await _write(ctx, current, step.status)
+        try:
+            written = await _write(ctx, current, step.status)
+        except KubeError as error:
+            ctx.run_line.note_refusal(key, is_denied=error.is_denied)
+            raise
         current = msgspec.structs.replace(current, status=step.status)
         if not written:
             return
@@ -112,13 +120,12 @@ async def finalize(ctx: Context, resource: model.Resource) -> None:
         await ctx.events.post(resource, "BrokerUnavailable", message, warning=True)
 
 
-async def cancel_once(ctx: Context, resource: model.Resource) -> None:
-    """Try once to cancel the flow of a FlowRun that was deleted without a finalizer."""
-    with contextlib.suppress(errors.AnvilError):
-        if await _can_skip_cancellation(ctx, resource):
-            return
-        if not plan.is_finished(resource) or await _has_new_outcome(ctx, resource):
-            await _cancel(ctx, resource)
+async def cancel_deleted(ctx: Context, resource: model.Resource) -> None:
+    """Cancel the flow of a FlowRun that was deleted without a finalizer. Raises AnvilError or KubeError."""
+    if await _can_skip_cancellation(ctx, resource):
+        return
+    if not plan.is_finished(resource) or await _has_new_outcome(ctx, resource):
+        await _cancel(ctx, resource)
 
 
 async def _can_skip_cancellation(ctx: Context, resource: model.Resource) -> bool:
@@ -199,6 +206,7 @@ async def _submit(ctx: Context, resource: model.Resource) -> None:
         verdict = verdicts.from_error(error)
         if verdict.reason in (Reason.BROKER_NOT_READY, Reason.TEMPLATE_NOT_READY):
             ctx.retry_resync(resource.key.namespace)
+        ctx.run_line.note_refusal(resource.key, is_refused=verdict.reason is Reason.TEMPLATE_NOT_READY)
         status = plan.rejected(resource, verdict, ctx.clock.wall_ms())
     else:
         ctx.reset_resync_backoff(resource.key.namespace)

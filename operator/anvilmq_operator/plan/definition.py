@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.manifests import inline, pod_references
+from anvilmq.manifests import inline, pod_references, workspaces
 from anvilmq.manifests.definitions import spec_hash
 from anvilmq.manifests.specs import TemplateSpec
 from anvilmq_operator import conditions, definitions, model
@@ -159,6 +159,18 @@ def is_applied(resource: model.Resource) -> bool:
 def rejection(resource: model.Resource, broker: BrokerView) -> Rejection:
     """Build the record of a permanent rejection."""
     return Rejection(resource.uid, resource.generation, resource.adopts, broker.version)
+
+
+def uses_templates(resource: model.Resource) -> bool:
+    """Return whether a JobScheduler or FlowTemplate is valid only as long as it matches another template."""
+    if resource.key.kind == model.FLOW_TEMPLATE:
+        return bool(workspaces.outline(resource.spec).nested)
+    return resource.key.kind == model.JOB_SCHEDULER and "flow" in resource.spec
+
+
+def is_lasting(resource: model.Resource, verdict: verdicts.Verdict) -> bool:
+    """Return whether a final rejection depends on no other resource, so that the same request would fail again."""
+    return verdict.reason is not Reason.NAME_CONFLICT and not uses_templates(resource)
 
 
 def applied(resource: model.Resource, stored: Stored, now_ms: int) -> dict[str, Any]:

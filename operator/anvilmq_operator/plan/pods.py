@@ -169,6 +169,14 @@ def waiting_reason(pod: Live | None) -> str:
     return ""
 
 
+def sample_warning(subject: str, denial: str) -> str:
+    """Describe the denial of a dry run in which the operator had to invent a value."""
+    return (
+        f"{subject}: a dry run with sample values for its references was refused, so real pods may be refused too: "
+        f"{without_subject(denial)}"
+    )
+
+
 def without_subject(message: str) -> str:
     """Remove the generated name of a pod or Job from an API error, so that the message is the same each time."""
     return re.sub(r'^(Error creating: )?(Pod|pods|jobs\.batch) "[^"]*" is (invalid|forbidden): ', "", message)

@@ -171,6 +171,11 @@ def submitting(resource: model.Resource, template_hash: str, now_ms: int) -> dic
     return status | {"submitTime": conditions.rfc3339(now_ms), "templateHash": template_hash}
 
 
+def behind(resource: model.Resource, earlier: str, now_ms: int) -> dict[str, Any]:
+    """Build the status of a FlowRun that lets an earlier one join the line for a slot first."""
+    return _open(resource, Reason.PENDING, f"waiting for the earlier FlowRun {earlier} to be submitted", now_ms)
+
+
 def submitted(resource: model.Resource, id: str, now_ms: int) -> dict[str, Any]:
     """Build the status that records the new flow's ID."""
     return _open(resource, Reason.RUNNING, "", now_ms) | {"flowId": id}

@@ -50,6 +50,8 @@ class TemplateView(msgspec.Struct, frozen=True):
     """Whether the spec cannot be applied although the broker is available."""
     is_early_hook: bool = False
     needs_newer_broker: bool = False
+    slots: tuple[str, str] | None = None
+    """Identifies the slots that its runs compete for, if it has a concurrency limit."""
 
     @property
     def problem(self) -> str:
@@ -100,7 +102,17 @@ def template_view(template: model.Resource) -> TemplateView:
         is_stuck=template.is_paused or (is_current and ready["reason"] in {Reason.TEMPLATE_NOT_READY, *STALLED}),
         is_early_hook=is_early_hook(template),
         needs_newer_broker=is_current and ready["reason"] == Reason.BROKER_TOO_OLD,
+        slots=_slots(template),
     )
+
+
+def _slots(template: model.Resource) -> tuple[str, str] | None:
+    concurrency = template.spec.get("concurrency")
+    if concurrency is None:
+        return None
+    if shared_name := concurrency.get("name"):
+        return "shared", shared_name
+    return "own", template.key.name
 
 
 def is_early_hook(resource: model.Resource) -> bool:

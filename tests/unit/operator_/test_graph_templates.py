@@ -178,7 +178,7 @@ async def test_status_of_the_outer_template_follows_an_edit_of_the_nested_one(ha
     assert "set workspace.private in the nested template" in warning
     assert "add a workspace to the outer template" in warning
     await put(harness, "sales", LOAD, workspace=SIZED | {"private": True})
-    assert harness.status("FlowTemplate", "backfill")["warnings"] == []
+    assert "warnings" not in harness.status("FlowTemplate", "backfill")
 
 
 @pytest.mark.parametrize(("policy", "is_warned"), [("Replace", True), ("Forbid", False)])

@@ -69,6 +69,8 @@ async def _add_details(ctx: Context, resource: model.Resource, status: dict[str,
 async def _describe(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> dict[str, Any]:
     # Warnings are refreshed because those about daylight saving time expire.
     kept = _workspace_warnings(ctx, resource)
+    if warning := ctx.registry.dry_run(resource.key).warning:
+        kept.append(warning)
     is_current = plan.is_applied(resource) and "description" in status and "warnings" not in status and not kept
     if is_current or "description" in ctx.statuses.undeclared(resource.key.kind):
         return status

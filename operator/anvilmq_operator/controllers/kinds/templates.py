@@ -52,8 +52,8 @@ class TemplateKind(Kind):
         warnings = [*map(self.with_manifest_fields, response.template.warnings), *self._pitfalls()]
         is_edit = resource.status.get("appliedHash", owner.spec_hash) != owner.spec_hash
         warnings[:0] = await self._check_version(owner.spec_hash, is_edit=is_edit)
-        _, denial = ctx.registry.dry_runs.get(resource.key, (0, ""))
-        warnings[:0] = [denial] if denial else []
+        dry_run = ctx.registry.dry_run(resource.key)
+        warnings[:0] = filter(None, (dry_run.denial, dry_run.warning))
         warnings = [warning[: conditions.MAX_MESSAGE] for warning in warnings[:MAX_WARNINGS]]
         stored = Stored(
             owner.uid,

@@ -1,0 +1,165 @@
+"""Keeps the FlowRuns that compete for a slot in order until they are submitted. The broker then keeps that order."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import math
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from anvilmq_operator import conditions, model
+from anvilmq_operator.clients.kube import Kube
+from anvilmq_operator.controllers.registry import Registry
+from anvilmq_operator.plan import run
+from anvilmq_operator.reasons import WAITING, Condition, Reason
+
+
+@dataclass
+class _Pending:
+    """A FlowRun that has no flow yet.
+
+    Attributes:
+        arrival: Its place among the watch events, or 0 if it was listed or has had to wait.
+        may_exist: Whether a submission has begun, after which its template no longer matters.
+        is_refused: Whether its last submission was refused for a reason that other templates do not share.
+        is_denied: Whether the operator may not write its status, and so cannot submit it.
+    """
+
+    key: model.Key
+    uid: str
+    created: str
+    template: str
+    version: str
+    arrival: int = 0
+    may_exist: bool = False
+    is_refused: bool = False
+    is_denied: bool = False
+
+    @property
+    def place(self) -> tuple[str, int, str]:
+        # The time of creation has a precision of one second.
+        return self.created, self.arrival, self.key.name
+
+
+class RunLine:
+    """Each run waits for the competitor just ahead of it, and is woken when that one no longer holds it up."""
+
+    def __init__(self, kube: Kube, registry: Registry, wake: Callable[[model.Key], None]) -> None:
+        self._kube = kube
+        self._registry = registry
+        self._wake = wake
+        self._pending: defaultdict[str, dict[str, _Pending]] = defaultdict(dict)
+        self._followers: defaultdict[model.Key, set[model.Key]] = defaultdict(set)
+        self._arrivals = itertools.count(1)
+        self._incomplete: set[str] = set()
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    def observe(self, resource: model.Resource) -> None:
+        """Record the state of a FlowRun."""
+        key = resource.key
+        if run.flow_id(resource) or run.is_finished(resource) or resource.deleting or resource.is_paused:
+            self.forget(key)
+            return
+        line = self._pending[key.namespace]
+        if key.name not in line or line[key.name].uid != resource.uid:
+            reference = resource.spec["templateRef"]
+            version = reference.get("version", "")
+            line[key.name] = _Pending(key, resource.uid, resource.created, reference["name"], version)
+        pending = line[key.name]
+        pending.may_exist = "submitTime" in resource.status
+        reason = conditions.reason_of(resource.status, Condition.SUCCEEDED)
+        if reason == Reason.TEMPLATE_NOT_READY:
+            self._forget_arrivals(key.namespace, pending.arrival)
+        elif reason in WAITING:
+            self._forget_arrivals(key.namespace, math.inf)
+        if not self._can_start(pending):
+            self._wake_followers(key)
+
+    def note_event(self, key: model.Key, event_type: str | None) -> None:
+        """Record how a watch has reported a FlowRun. A list, whose events have no type, is not in order of creation."""
+        if (pending := self._pending[key.namespace].get(key.name)) is None:
+            return
+        if event_type == "ADDED":
+            pending.arrival = next(self._arrivals)
+        elif event_type is None:
+            self._incomplete.add(key.namespace)
+
+    def note_refusal(self, key: model.Key, *, is_refused: bool = False, is_denied: bool = False) -> None:
+        """Record whether the last attempt to submit a run showed that others must pass it."""
+        if (pending := self._pending[key.namespace].get(key.name)) is None:
+            return
+        is_news = (is_refused, is_denied) != (pending.is_refused, pending.is_denied)
+        pending.is_refused = is_refused
+        pending.is_denied = is_denied
+        if is_news:
+            self._wake_followers(key)
+
+    def forget(self, key: model.Key) -> None:
+        """Take a run out of the line."""
+        self._pending[key.namespace].pop(key.name, None)
+        self._wake_followers(key)
+
+    async def complete(self, namespace: str) -> None:
+        """Read the templates and runs that a watch has begun to list, but may not have reached. Raises KubeError."""
+        async with self._locks[namespace]:
+            if namespace not in self._incomplete:
+                return
+            for kind in (model.FLOW_TEMPLATE, model.FLOW_RUN):
+                async for body in self._kube.list(kind, namespace):
+                    self._add_unseen(model.resource(kind, body))
+            self._incomplete.discard(namespace)
+
+    def find_ahead(self, key: model.Key) -> str | None:
+        """Return the name of a run that must be submitted first, and arrange for this one to be woken afterwards."""
+        line = self._pending[key.namespace]
+        if (own := line.get(key.name)) is None or not (slots := self._registry.slots_of(key.namespace, own.template)):
+            return None
+        templates = {other.template for other in line.values()}
+        competitors = {name for name in templates if slots & self._registry.slots_of(key.namespace, name)}
+        ahead = [
+            other
+            for other in line.values()
+            if other.template in competitors and other.place < own.place and self._holds_up(other, own)
+        ]
+        if not ahead:
+            return None
+        nearest = max(ahead, key=lambda other: other.place)
+        self._followers[nearest.key].add(key)
+        return nearest.key.name
+
+    def _add_unseen(self, resource: model.Resource) -> None:
+        key = resource.key
+        if key in self._registry.entries:
+            return
+        if key.kind == model.FLOW_TEMPLATE:
+            self._registry.remember(resource)
+            return
+        self.observe(resource)
+        if key.name in self._pending[key.namespace]:
+            self._wake(key)  # The watch never reports it if it is deleted now.
+
+    def _forget_arrivals(self, namespace: str, last: float) -> None:
+        """Order a backlog in the same way whether or not the operator saw it arrive."""
+        for pending in self._pending[namespace].values():
+            if 0 < pending.arrival <= last:
+                pending.arrival = 0
+                self._wake_followers(pending.key)  # One of them may now be ahead of it.
+
+    def _holds_up(self, earlier: _Pending, later: _Pending) -> bool:
+        if earlier.is_denied or (earlier.is_refused and earlier.template != later.template):
+            return False
+        return self._can_start(earlier)
+
+    def _can_start(self, pending: _Pending) -> bool:
+        if pending.may_exist:
+            return True
+        template = self._registry.templates.get((pending.key.namespace, pending.template))
+        if template is None or not template.hash:
+            return False
+        return not pending.version or pending.version == template.version
+
+    def _wake_followers(self, key: model.Key) -> None:
+        for follower in self._followers.pop(key, ()):
+            self._wake(follower)

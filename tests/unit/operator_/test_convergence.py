@@ -1,0 +1,211 @@
+"""The operator's state depends on the resources, and not on the order of their edits or on outages."""
+
+import pytest
+
+from anvilmq import errors
+from anvilmq.admin import Admin
+from anvilmq.pods.handlers import MANAGED_POOL
+from anvilmq_operator import conditions, model
+from anvilmq_operator.controllers.context import Context
+from anvilmq_operator.controllers.reconciler import Reconciler
+from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, scheduler_service_pb2, types_pb2
+from tests.unit.operator_.builders import pod
+from tests.unit.operator_.harness import make_scheduler
+from tests.unit.operator_.runs import apply, resync
+
+TEMPLATE = "FlowTemplate"
+WORK = {"name": "work", "job": {"queue": "work", "name": "run"}}
+POD = {"name": "migrate", "job": {"pod": pod("v1")}}
+DATABASE = {"name": "database"}
+
+
+@pytest.fixture(autouse=True)
+async def admin(harness):
+    await harness.broker_ready()
+    await harness.reconciler.resync.audit()
+    return Admin(harness.link._loopback)
+
+
+async def define(harness, name, *steps, **spec):
+    await apply(harness, TEMPLATE, {"metadata": {"name": name}, "spec": {"steps": list(steps), **spec}})
+
+
+async def define_inner(harness, *parameters):
+    await define(harness, "inner", WORK, params=[{"name": name} for name in parameters])
+
+
+async def define_user(harness, kind, *parameters):
+    arguments = dict.fromkeys(parameters, "x")
+    if kind == TEMPLATE:
+        await define(harness, "user", {"name": "call", "template": {"name": "inner", "params": arguments}})
+    else:
+        spec = {"schedule": "0 2 * * *", "flow": {"templateRef": {"name": "inner"}, "params": arguments}}
+        await apply(harness, kind, {"metadata": {"name": "user"}, "spec": spec})
+
+
+def put_run(harness, name, template="deploy", second=0, **reference):
+    metadata = {"name": name, "creationTimestamp": f"2027-01-15T08:00:{second:02}Z"}
+    return harness.api.put("FlowRun", {"metadata": metadata, "spec": {"templateRef": {"name": template, **reference}}})
+
+
+def announce(harness, run, event_type="ADDED"):
+    harness.reconciler.handle_event("FlowRun", event_type, run)
+
+
+async def submitted(harness, admin):
+    """Return the names of the FlowRuns that have a flow, oldest flow first."""
+    runs = [item for (kind, _, _), item in harness.api.objects.items() if kind == "FlowRun"]
+    names = {run.get("status", {}).get("flowId"): run["metadata"]["name"] for run in runs}
+    roots = (await admin.list_flows(flow_service_pb2.ListFlowsRequest())).roots
+    return [names[root.job_id] for root in reversed(roots)]
+
+
+async def state_of(admin, job_id):
+    job = (await admin.get_job(job_service_pb2.GetJobRequest(job_id=job_id))).job
+    return types_pb2.JobState.Name(job.state).removeprefix("JOB_STATE_")
+
+
+async def restart(harness):
+    """Replace the operator with one that knows only what its watches list."""
+    old = harness.ctx
+    await old.queue.stop()
+    harness.ctx = Context(old.settings, old.kube, old.brokers, old.clock, old.telemetry)
+    harness.reconciler = Reconciler(harness.ctx)
+    await harness.reconciler.load_brokers()
+
+
+@pytest.mark.parametrize("kind", [TEMPLATE, "JobScheduler"])
+async def test_user_of_a_template_follows_its_edits(harness, kind):
+    await define_inner(harness)
+    await define_user(harness, kind, "region")
+    assert harness.reason(kind, "user") == "InvalidSpec"
+    await define_inner(harness, "region")
+    assert harness.reason(kind, "user") == "Applied"
+    await define_inner(harness)
+    assert harness.reason(kind, "user") == "InvalidSpec"
+
+
+async def test_outer_template_waits_for_a_nested_one_that_was_deleted(harness):
+    await define_inner(harness)
+    await define_user(harness, TEMPLATE)
+    await harness.delete(TEMPLATE, "inner")
+    await harness.settle()
+    assert harness.reason(TEMPLATE, "user") == "TemplateNotReady"
+    await define_inner(harness)
+    assert harness.reason(TEMPLATE, "user") == "Applied"
+
+
+async def test_name_conflict_ends_with_the_resource_that_caused_it(harness):
+    for name in ("first", "second"):
+        await apply(harness, "Queue", {"metadata": {"name": name}, "spec": {"queueName": "mail"}})
+    assert harness.reason("Queue", "second") == "NameConflict"
+    await harness.delete("Queue", "first")
+    await harness.settle()
+    await resync(harness)
+    assert harness.reason("Queue", "second") == "Applied"
+
+
+async def test_backlog_is_submitted_by_time_and_then_by_name(harness, admin):
+    await define(harness, "deploy", WORK, concurrency=DATABASE)
+    await define(harness, "outer", {"name": "call", "template": {"name": "deploy"}})
+    harness.link.is_down = True
+    for name, template, second in [("z", "deploy", 1), ("y", "outer", 2), ("x", "deploy", 2), ("a", "deploy", 3)]:
+        announce(harness, put_run(harness, name, template, second))
+    await harness.settle()
+    waiting = conditions.find(harness.status("FlowRun", "a"), "Succeeded")
+    assert waiting["message"].startswith("waiting for the earlier FlowRun ")
+    harness.link.is_down = False
+    await resync(harness)
+    assert await submitted(harness, admin) == ["z", "x", "y", "a"]
+
+
+async def test_runs_that_arrive_in_one_second_keep_their_order(harness, admin):
+    await define(harness, "deploy", WORK, concurrency={})
+    for name in "cba":
+        announce(harness, put_run(harness, name))
+    await harness.settle()
+    assert await submitted(harness, admin) == ["c", "b", "a"]
+
+
+async def test_restarted_operator_does_not_submit_the_first_run_that_its_watch_lists(harness, admin):
+    await define(harness, "deploy", WORK, concurrency={})
+    put_run(harness, "older", second=1)
+    await restart(harness)
+    announce(harness, put_run(harness, "newer", second=2), None)
+    await harness.settle()
+    assert await submitted(harness, admin) == ["older", "newer"]
+
+
+@pytest.mark.parametrize("obstacle", ["template", "version", "parameters", "pause", "policy", "deletion"])
+async def test_run_that_cannot_start_is_passed_over(harness, admin, obstacle):
+    await define(harness, "deploy", WORK, concurrency=DATABASE)
+    await define(harness, "broken", {"name": "call", "template": {"name": "missing"}}, concurrency=DATABASE)
+    reference = {"version": "2"} if obstacle == "version" else {}
+    first = put_run(harness, "first", "broken" if obstacle == "template" else "deploy", **reference)
+    if obstacle == "parameters":
+        first["spec"]["params"] = {"unknown": 1}
+    if obstacle == "pause":
+        first["metadata"]["annotations"] = {model.PAUSE: "paused"}
+    if obstacle in ("policy", "deletion"):
+        harness.api.fail(403 if obstacle == "policy" else 500, times=100, method="PATCH", name="first")
+    announce(harness, first)
+    announce(harness, put_run(harness, "second", second=1))
+    await harness.settle()
+    if obstacle == "deletion":
+        assert await submitted(harness, admin) == []
+        await harness.delete("FlowRun", "first")
+        await harness.settle()
+    assert await submitted(harness, admin) == ["second"]
+
+
+async def test_template_that_is_deleted_during_an_outage_frees_its_slot_after_a_restart(harness, admin):
+    approve = {"name": "approve", "signal": {}}
+    await define(harness, "deploy", approve, POD | {"dependsOn": ["approve"]}, concurrency=DATABASE)
+    announce(harness, put_run(harness, "holder"))
+    await harness.settle()
+    flow_id = harness.status("FlowRun", "holder")["flowId"]
+    harness.link.is_down = True
+    await harness.delete(TEMPLATE, "deploy")
+    await resync(harness)
+    await restart(harness)
+    harness.link.is_down = False
+    await harness.settle()
+    await harness.reconciler.resync.audit()
+    for _ in range(2):
+        await resync(harness)
+    assert await state_of(admin, flow_id) == "FAILED"
+    assert not harness.api.has("WorkerPool", MANAGED_POOL)
+
+
+async def test_cancellation_of_a_deleted_schedulers_job_is_repeated(harness, admin):
+    await apply(harness, "JobScheduler", make_scheduler(jobTemplate={"pod": pod("v1")}))
+    job_id = (await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))).job_id
+    harness.link.failures["CancelJobs"] = [errors.Unavailable("simulated outage")]
+    await harness.delete("JobScheduler", "nightly")
+    await harness.settle()
+    assert await state_of(admin, job_id) == "WAITING"
+    await resync(harness)
+    assert await state_of(admin, job_id) == "CANCELLED"
+
+
+async def test_cancellation_of_a_run_that_was_deleted_without_a_finalizer_is_repeated(harness, admin):
+    await define(harness, "deploy", WORK)
+    announce(harness, put_run(harness, "run"))
+    await harness.settle()
+    flow_id = harness.status("FlowRun", "run")["flowId"]
+    harness.link.failures["CancelFlow"] = [errors.Unavailable("simulated outage")]
+    await harness.delete("FlowRun", "run")
+    await harness.settle()
+    await harness.settle(within_s=5)
+    assert await state_of(admin, flow_id) == "CANCELLED"
+
+
+async def test_denial_of_a_sample_value_is_only_a_warning(harness):
+    harness.api.fail(403, "unknown tag", times=100, method="POST", kind="Pod")
+    template = pod("registry.example.com/app:$(data.tag)")
+    await apply(harness, "JobScheduler", make_scheduler(jobTemplate={"pod": template, "data": {"tag": "1"}}))
+    pool = {"queues": ["batch"], "handlers": [{"name": "run", "pod": template}]}
+    await apply(harness, "WorkerPool", {"metadata": {"name": "batch"}, "spec": pool})
+    assert harness.reason("JobScheduler", "nightly", "RunsHealthy") == "NoResult"
+    assert harness.status("JobScheduler", "nightly")["warnings"][-1].endswith("may be refused too: unknown tag")
+    assert harness.reason("WorkerPool", "batch", "Stalled") != "InvalidTemplate"
