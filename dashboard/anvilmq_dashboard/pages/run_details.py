@@ -25,7 +25,7 @@ class Log(NamedTuple):
 
 
 class RunDetails(NamedTuple):
-    """What a flow's page shows beside its steps.
+    """The details that a flow's page shows beside its steps.
 
     Attributes:
         root: The job at the top of the page, with its result.

@@ -12,6 +12,7 @@ from anvilmq.tooling.paging import all_pages
 from anvilmq_operator import model
 from anvilmq_operator.clients import runs
 from anvilmq_operator.clients.rpc import Brokers
+from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import notice_bodies
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Reason
@@ -38,7 +39,7 @@ async def describe(brokers: Brokers, namespace: str, run_ids: Iterable[str]) -> 
             described[run_id] = await _describe(brokers, namespace, run_id)
         except errors.NotFound:
             continue
-        except errors.AnvilError:
+        except (errors.AnvilError, KubeError):
             break
     return described
 
@@ -53,7 +54,7 @@ async def _describe(brokers: Brokers, namespace: str, run_id: str) -> notice_bod
 
 
 async def find_stuck(brokers: Brokers, namespace: str, flow_runs: Mapping[str, model.Key]) -> dict[model.Key, StuckRun]:
-    """Return a stuck run for each FlowRun or template that has one. Raises AnvilError.
+    """Return a stuck run for each FlowRun or template that has one. Raises AnvilError or KubeError.
 
     This starts from the queues, so it needs only one call while they are all served.
 

@@ -164,7 +164,7 @@ class Notices:
         flow_runs = {one.subject.reading.flow_id: one.subject.key for one in owners if one.subject.reading.flow_id}
         try:
             stuck_runs = await notice_runs.find_stuck(self._brokers, namespace, flow_runs)
-        except errors.AnvilError as error:
+        except (errors.AnvilError, KubeError) as error:
             log.info("broker_silent", namespace=namespace, error=str(error))
             return
         for followed in owners:

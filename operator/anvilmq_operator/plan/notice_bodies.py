@@ -34,7 +34,7 @@ class Format(StrEnum):
 
 
 class Run(msgspec.Struct, frozen=True):
-    """What the broker knows about the run of a change. `date` is set only if a scheduler started it."""
+    """The broker's details of a change's run. `date` is set only if a scheduler started it."""
 
     is_flow: bool = True
     step: str = ""

@@ -20,7 +20,7 @@ _INTENDED: Final = (Reason.RUN_CANCELLED, Reason.CANCELLED, Reason.AWAITING_SLOT
 
 
 class Health(Enum):
-    """What the conditions of a resource say. UNKNOWN is neither a problem nor a recovery."""
+    """The verdict of a resource's conditions. UNKNOWN is neither a problem nor a recovery."""
 
     HEALTHY = auto()
     UNHEALTHY = auto()
@@ -59,7 +59,7 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class Reading(msgspec.Struct, frozen=True):
-    """What the status of a resource says.
+    """A summary of a resource's status.
 
     Attributes:
         since_ms: When the resource reached this health.

@@ -76,8 +76,8 @@ async def test_wait_ends_with_503_when_the_server_stops(send, monkeypatch):
     parse = inputs.query
     monkeypatch.setattr(inputs, "query", lambda text, known: queries.append(text) or parse(text, known))
     async with running_site() as site:
-        await site.store_template("gate", {"graph": {"steps": [{"name": "review", "signal": {}}]}})
-        flow_id = await site.run_template("gate")
+        await site.store_template("idle", {"graph": {"steps": [{"name": "idle", "job": spec("ops")}]}})
+        flow_id = await site.run_template("idle")
         async with server.serve(server.listen(port=0), site.settings, api=True) as link:
             waiting = asyncio.create_task(send(f"{link.partition('login')[0]}api/v1/jobs/{flow_id}?wait=60s"))
             await until(lambda: queries)

@@ -12,10 +12,12 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 from yarl import URL
 
+from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq_operator import model
 from anvilmq_operator.clients import receivers
 from anvilmq_operator.controllers.notices import Notices
+from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.notice_bodies import Format
 from anvilmq_operator.render.tokens import encoded
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
@@ -487,3 +489,16 @@ async def test_namespaces_take_turns_at_a_shared_receiver(team, monkeypatch):
     for path in ("shared", "shared", "own", "shared"):
         await sender.post(receivers.Receiver(URL(f"http://127.0.0.1:{team.port}/{path}"), "", Format.TEXT), {})
     assert waits == [0, 1, 0, 2]
+
+
+@pytest.mark.parametrize(
+    "error", [errors.Unavailable("down", outcome="not_sent"), KubeError(503, "Unavailable", "down")]
+)
+async def test_notice_is_sent_without_details_if_the_broker_cannot_be_called(team, monkeypatch, error):
+    async def call(*_):
+        raise error
+
+    await team.fail_flow_run()
+    monkeypatch.setattr(team.harness.ctx.brokers, "call", call)
+    await team.harness.ctx.notices.send("shop")
+    assert f"The run `{team.harness.status(*RUN)['flowId']}` failed. Run" in team.last_line()
