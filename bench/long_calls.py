@@ -18,7 +18,7 @@ from anvilmq_cli.connections import Connection, open_admin
 from anvilmq_proto.v1.flow_service_pb2 import AddFlowBulkRequest, AddFlowRequest, GetFlowRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest, UpsertFlowTemplateRequest
 from anvilmq_proto.v1.job_service_pb2 import AddJobBulkRequest, AddJobRequest
-from anvilmq_proto.v1.queue_service_pb2 import ApplyQueueRequest
+from anvilmq_proto.v1.queue_service_pb2 import ApplyQueueRequest, GetQueueRequest
 from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest, SettleJobsRequest
 from bench import harness, report
 from bench.broker import Broker
@@ -26,6 +26,7 @@ from bench.broker import Broker
 NAME = "long-calls"
 ABOUT = "the delay that the largest flows, graphs, templates and queue changes cause for other clients"
 
+_LIMITED_RUNS = 10_000
 _FAIL = {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True}
 _LARGE = {"outcome": "SETTLE_OUTCOME_COMPLETE", "result": json.dumps("x" * 250_000).encode()}
 _COLUMNS = [
@@ -108,6 +109,30 @@ def _calls(admin: Admin) -> Iterator[tuple[str, Awaitable[object]]]:
     yield "copy 250 KB to 1,000 steps", _run_graph(admin, readers, _LARGE)
     loop = _step("loop", b'"$(steps.first.result)"', for_each_json=json.dumps([0] * 998))
     yield "copy 250 KB to 1,000 items", _run_graph(admin, [loop], _LARGE)
+    yield "queue 10,000 limited runs", _queue_limited_runs(admin)
+    yield "raise their limit to 1,000", _edit_limit(admin, {"limit": 1_000}, started=1_000)
+    yield "remove their limit", _edit_limit(admin, None, started=_LIMITED_RUNS)
+
+
+def _limited_template(concurrency: dict[str, int] | None) -> UpsertFlowTemplateRequest:
+    steps = [{"name": "only", "job": {"queue": "limited", "name": "n"}}]
+    template = {"name": "limited", "root": {"graph": {"steps": steps}}, "concurrency": concurrency}
+    return UpsertFlowTemplateRequest(template=template)
+
+
+async def _queue_limited_runs(admin: Admin) -> None:
+    await admin.upsert_flow_template(_limited_template({"limit": 1}))
+    request = RunFlowTemplateRequest(template="limited")
+    for _ in range(_LIMITED_RUNS // 100):
+        await asyncio.gather(*(admin.run_flow_template(request) for _ in range(100)))
+
+
+async def _edit_limit(admin: Admin, concurrency: dict[str, int] | None, started: int) -> None:
+    """Change the limit, and wait until this many runs have started in total."""
+    await admin.upsert_flow_template(_limited_template(concurrency))
+    request = GetQueueRequest(queue="limited")
+    while (await admin.get_queue(request)).queue.counts.waiting < started:  # noqa: ASYNC110
+        await asyncio.sleep(0.05)
 
 
 def _step(name: str, data: bytes = b"", **options: Any) -> dict[str, Any]:

@@ -1065,6 +1065,13 @@ spec:
                     format: date-time
                     description: When the run finished.
                     maxLength: 64
+              uncountedRuns:
+                type: integer
+                format: int32
+                description: >-
+                  Number of unfinished runs that the concurrency limit does not count, because they began before the limit
+                  was added, or before its key or name changed.
+                minimum: 0
               outdatedRuns:
                 type: integer
                 format: int32

@@ -19,6 +19,7 @@ from anvilmq_cli.context import Environment
 from anvilmq_cli.cronjobs import commands as imports
 from anvilmq_cli.flows import commands as flows
 from anvilmq_cli.flows import logs as flow_logs
+from anvilmq_cli.flows import retries as flow_retries
 from anvilmq_cli.flows import steps as flow_steps
 from anvilmq_cli.flows import templates as flow_templates
 from anvilmq_cli.input.options import option
@@ -183,7 +184,7 @@ def _flows() -> typer.Typer:
     register(group, "approvals", flow_steps.list_approvals)
     register(group, "approve", flow_steps.approve)
     register(group, "reject", flow_steps.reject)
-    register(group, "retry", flows.retry)
+    register(group, "retry", flow_retries.retry)
     register(group, "cancel", flows.cancel)
     group.add_typer(_flow_templates(), name="template")
     return group

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Generic, TypeVar, cast
 
 import msgspec
@@ -16,7 +16,7 @@ from anvilmq.approvals import Decision
 from anvilmq.durations import Duration
 from anvilmq.handles import Handle, SentSignal, State, Wait, state_of
 from anvilmq.options import OnFailure
-from anvilmq.tooling import proto_values
+from anvilmq.tooling import proto_values, retry_plans
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -74,6 +74,20 @@ class FlowTree(msgspec.Struct, frozen=True):
 
     root: Node
     counts: Mapping[str, int]
+
+
+class PlannedStep(msgspec.Struct, frozen=True):
+    """A step that a retry would run, if its dependencies and its condition let it.
+
+    Attributes:
+        path: The step's path, such as "load" or "each.2". It is the job's name for the root of a tree.
+        id: The job ID.
+        state: The state before the retry. "completed" means that finished work would be repeated.
+    """
+
+    path: str
+    id: str
+    state: State
 
 
 class FlowHandle(Generic[R]):
@@ -204,15 +218,16 @@ class FlowHandle(Generic[R]):
         forbid_on_loop("cancel")
         return self._client.run(flow_calls.cancel, self.id, reason, force).result()
 
-    async def retry(self, *, reset_attempts: bool = False, done: str = "", result: object = ...) -> int:
+    async def retry(self, *, reset_attempts: bool = False, done: str | Sequence[str] = "", result: object = ...) -> int:
         """Retry every failed or cancelled job in the flow, children first.
 
         In a graph, this resets the failed steps and every step after them. Other steps keep their results.
 
         Args:
             reset_attempts: Restore each job's full number of attempts instead of granting one more.
-            done: A failed step or item to record as completed without running it, such as "load" or "each.2".
-            result: The result of that step. If it is omitted, a step that refers to the result fails.
+            done: A failed step or item to record as completed without running it, such as "load" or "each.2", or a
+                list of them. If they are all done already, nothing is retried.
+            result: The result of a single step. If it is omitted, a step that refers to the result fails.
 
         Returns:
             The number of jobs retried.
@@ -223,10 +238,24 @@ class FlowHandle(Generic[R]):
         """
         return await self._client.run(flow_calls.retry, self.id, reset_attempts, done, result)
 
-    def retry_sync(self, *, reset_attempts: bool = False, done: str = "", result: object = ...) -> int:
+    def retry_sync(self, *, reset_attempts: bool = False, done: str | Sequence[str] = "", result: object = ...) -> int:
         """Blocking version of `retry`, for code that is not running in an event loop."""
         forbid_on_loop("retry")
         return self._client.run(flow_calls.retry, self.id, reset_attempts, done, result).result()
+
+    async def plan_retry(self, *, done: str | Sequence[str] = "", result: object = ...) -> list[PlannedStep]:
+        """Return the steps that `retry` would run with these arguments, and change nothing.
+
+        Raises:
+            Unimplemented: The broker is older than version 0.7.
+            CallError: The error that the retry would raise.
+        """
+        return _read_plan(await self._client.run(flow_calls.plan_retry, self.id, done, result))
+
+    def plan_retry_sync(self, *, done: str | Sequence[str] = "", result: object = ...) -> list[PlannedStep]:
+        """Blocking version of `plan_retry`, for code that is not running in an event loop."""
+        forbid_on_loop("plan_retry")
+        return _read_plan(self._client.run(flow_calls.plan_retry, self.id, done, result).result())
 
     @property
     def _client(self) -> Client:
@@ -297,6 +326,11 @@ def read_tree(response: pb.GetFlowResponse) -> FlowTree:
 def read_children(children: Iterable[pb.ChildValue], type_: Any, codec: _codec.Codec | None) -> dict[str, Child[Any]]:
     """Decode children and index them by key."""
     return {child.key: _child(child, type_, codec) for child in children}
+
+
+def _read_plan(plan: pb.PlanRetryResponse) -> list[PlannedStep]:
+    steps = retry_plans.steps_to_run(plan)
+    return [PlannedStep(retry_plans.name_of(step), step.job_id, state_of(step.state)) for step in steps]
 
 
 def _node(tree: pb.FlowTree) -> Node:

@@ -318,6 +318,8 @@ class Handle(Generic[R]):
         response = await Admin(client.transport()).retry_job(request)
         if response.later_steps:
             _log.warning("retry_after_later_steps: job %s: %s", self.id, job_reasons.later_steps(response.later_steps))
+        for warning in response.warnings:
+            _log.warning("retry_warning: job %s: %s", self.id, warning)
         return state_of(response.state)
 
     def _update_request(self, changes: JobChanges) -> job_service_pb2.UpdateJobRequest:

@@ -17,6 +17,7 @@ from anvilmq.admin import Admin
 from anvilmq.tooling import health, job_reasons, time_text
 from anvilmq.tooling.connection import Settings, proxy_variable
 from anvilmq_cli import exits
+from anvilmq_cli.admin.slot_lines import SlotLines
 from anvilmq_cli.calls.paging import pages
 from anvilmq_cli.context import Cli, PoolReport
 from anvilmq_cli.output.messages import describe_error
@@ -138,7 +139,7 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
         (["storage"], partial(_check_storage, info.now_at_ms)),
         (["workers", "attempts"], _check_queues),
         (["schedules"], _check_schedules),
-        ([], _check_templates),
+        ([], partial(_check_templates, info.now_at_ms)),
     ):
         try:
             async for finding in check(admin):
@@ -240,11 +241,15 @@ async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:
         yield Finding("schedules", "ok", "no schedule reports a problem")
 
 
-async def _check_templates(admin: Admin) -> AsyncIterator[Finding]:
+async def _check_templates(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
+    lines = SlotLines(admin, now_ms)
     async for page in pages(admin.list_flow_templates, ListFlowTemplatesRequest(), lambda page: page.templates, None):
         for template in page.templates:
             for warning in template.warnings:
                 yield Finding("templates", "warning", f"{template.name}: {warning}", "Correct and apply the template.")
+            if template.HasField("concurrency"):
+                async for detail, remedy in lines.problems(template.name):
+                    yield Finding("slots", "warning", detail, remedy)
 
 
 def _list_names(names: list[str]) -> str:

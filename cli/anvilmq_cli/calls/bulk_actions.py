@@ -72,6 +72,8 @@ class Report:
                 self.counts[skipped] += pages.result.skipped
         for reason, message in sorted(pages.result.skip_reasons.items()):
             self._cli.terminal.error(f"error: skipped a job: {message} ({reason})")
+        for warning in pages.result.warnings:
+            self._cli.terminal.error(f"warning: {warning}")
         self.name_compensated(pages.result.compensated)
 
     def name_compensated(self, job_ids: Iterable[str]) -> None:

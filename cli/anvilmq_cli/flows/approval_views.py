@@ -32,6 +32,7 @@ def view(now_ms: int) -> View[Approval]:
             ("Times out", time_text.relative(approval.expires_at_ms, now_ms)),
             ("Results", _lines(approval.inputs, as_results=True)),
             ("Next steps", _lines(approval.next_steps, as_results=False)),
+            ("Decide with", f"--if-started-at {approval.started_at_ms}"),
             ("Note", "some steps are not shown; see `anvilmq flow steps`" if approval.truncated else ""),
         ],
         name=lambda approval: approval.job_id,

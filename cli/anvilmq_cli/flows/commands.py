@@ -15,7 +15,6 @@ from anvilmq_cli.input.options import (
     CancelReason,
     DryRun,
     File,
-    ResetAttempts,
     SkipCompensation,
     Wait,
     argument,
@@ -230,56 +229,6 @@ async def watch(cli: Cli, flow_id: FlowId, *, depth: Depth = None, max_children:
         return await flow_watching.watch(cli, admin, _tree_request(flow_id, depth, max_children))
 
 
-async def retry(
-    cli: Cli,
-    flow_id: RootId,
-    *,
-    reset_attempts: ResetAttempts = False,
-    from_step: Annotated[
-        str | None, option("--from STEP", "Run this finished step of a graph again, and then every step after it.")
-    ] = None,
-    done: Annotated[
-        str | None, option("--done STEP", "Record this failed step or item as completed, without running it.")
-    ] = None,
-    result: Annotated[
-        str | None,
-        option("--result JSON|@FILE|-", "Result of the --done step. Without it, steps that use the result fail."),
-    ] = None,
-) -> None:
-    """Retry a flow's failed and cancelled jobs, children first.
-
-    In a graph, this resets the failed steps and every step after them. Other steps keep their results. The count
-    includes everything that was reset, such as later steps, loops and the flow's root.
-    """
-    from anvilmq.tooling import lost_files
-    from anvilmq_cli.input import step_lookup
-    from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
-    from anvilmq_proto.v1.job_service_pb2 import RetryJobRequest
-
-    if done is not None and (not done or from_step is not None):
-        raise exits.UsageError("--done", "must name a step, and cannot be used with --from")
-    if result is not None and done is None:
-        raise exits.UsageError("--result", "requires --done STEP")
-    request = RetryFlowRequest(flow_id=flow_id, reset_attempts=reset_attempts, done_step=done)
-    if result is not None:
-        request.done_result_json = values.json_text("--result", result, cli.terminal).decode()
-    async with cli.admin() as admin:
-        if from_step is not None:
-            job_id = step_lookup.named((await step_lookup.fetch(admin, flow_id)).root, from_step)
-            await lost_files.check_retry(admin, job_id, retry_from="use --from")
-            retried = await admin.retry_job(RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts))
-            _print_outcome(cli, retried, step_lookup.describe_retry(from_step, retried.state), flow_id)
-            return
-        response = await admin.retry_flow(request)
-    marked = f"{done} marked as done, " if done else ""
-    _print_outcome(cli, response, f"{marked}{response.retried_count} retried", flow_id)
-    if not (response.retried_count or done):
-        cli.terminal.note(
-            "nothing in the flow has failed or been cancelled, apart from any optional steps; "
-            "use --from STEP to run a finished step of a graph again"
-        )
-
-
 async def cancel(
     cli: Cli,
     flow_id: RootId,
@@ -293,7 +242,7 @@ async def cancel(
     async with cli.admin() as admin:
         response = await admin.cancel_flow(CancelFlowRequest(flow_id=flow_id, reason=reason or "", force=force))
     stopping = f", {response.signalled_count} asked to stop" if response.signalled_count else ""
-    _print_outcome(cli, response, f"{response.cancelled_count} cancelled{stopping}", flow_id)
+    print_outcome(cli, response, f"{response.cancelled_count} cancelled{stopping}", flow_id)
 
 
 async def list_flows(
@@ -396,16 +345,11 @@ async def _report_flow(cli: Cli, admin: Admin, flow_id: str, response: Message, 
     return exits.SUCCESS
 
 
-def _print_outcome(cli: Cli, response: Any, summary: str, flow_id: str) -> None:
-    from anvilmq.tooling import job_reasons
-
+def print_outcome(cli: Cli, response: Any, summary: str, flow_id: str) -> None:
+    """Print the response to a cancellation or a retry."""
     if cli.printer.format is Format.NAME:
         cli.terminal.out(flow_id)
     elif cli.printer.format.is_table:
         cli.terminal.out(summary)
     else:
         cli.printer.message(response)
-    if templates := getattr(response, "pinned_templates", ()):
-        cli.terminal.note(job_reasons.repinned(templates))
-    if steps := getattr(response, "later_steps", ()):
-        cli.terminal.error(f"warning: flow {flow_id}: {job_reasons.later_steps(steps)}")

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Unpack
+import re
+from contextlib import suppress
+from datetime import datetime
+from typing import TYPE_CHECKING, Annotated, Unpack
 
 from anvilmq_cli import exits
 from anvilmq_cli.calls import paging
@@ -12,10 +15,20 @@ from anvilmq_cli.flows.commands import FlowId
 from anvilmq_cli.input import values
 from anvilmq_cli.input.options import argument, option
 
+if TYPE_CHECKING:
+    from anvilmq_proto.v1.flow_service_pb2 import DecideApprovalRequest
+
 SignalStep = Annotated[
     str | None,
     argument(
         "[STEP]", "Name of a signal step, or a path such as deploy.approve. Defaults to the only one that is waiting."
+    ),
+]
+IfStartedAt = Annotated[
+    str | None,
+    option(
+        "--if-started-at TIME",
+        "Refuse if the step has been retried since `flow approvals ID` showed this time, because its inputs may differ.",
     ),
 ]
 
@@ -82,6 +95,7 @@ async def approve(
             "-d --data JSON|@FILE|-", "The step's result. Use @FILE to read a file, or - for stdin. Defaults to true."
         ),
     ] = None,
+    if_started_at: IfStartedAt = None,
 ) -> int:
     """Complete a step of a graph that waits for a signal.
 
@@ -93,9 +107,12 @@ async def approve(
     anvilmq flow approve "$FLOW_ID" approve --data '{"by": "ops"}'
     """
     from anvilmq_cli.input import step_lookup
+    from anvilmq_proto.v1.flow_service_pb2 import DecideApprovalRequest
     from anvilmq_proto.v1.job_service_pb2 import SignalJobRequest
 
     value = b"" if data is None else values.json_text("--data", data, cli.terminal)
+    if if_started_at is not None:
+        return await _decide(cli, flow_id, step, if_started_at, DecideApprovalRequest(approve_json=value.decode()))
     async with cli.admin() as admin:
         root = (await step_lookup.fetch(admin, flow_id)).root
         name = step or step_lookup.awaiting_signal(root)
@@ -114,6 +131,7 @@ async def reject(
     step: SignalStep = None,
     *,
     reason: Annotated[str, option("--reason TEXT", "Reason to record on the step.")] = "rejected",
+    if_started_at: IfStartedAt = None,
 ) -> int:
     """Cancel a step of a graph that waits for a signal.
 
@@ -123,8 +141,11 @@ async def reject(
     anvilmq flow reject "$FLOW_ID" --reason "the totals are wrong"
     """
     from anvilmq_cli.input import step_lookup
+    from anvilmq_proto.v1.flow_service_pb2 import DecideApprovalRequest
     from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
 
+    if if_started_at is not None:
+        return await _decide(cli, flow_id, step, if_started_at, DecideApprovalRequest(reject_reason=reason))
     async with cli.admin() as admin:
         root = (await step_lookup.fetch(admin, flow_id)).root
         name = step or step_lookup.awaiting_signal(root)
@@ -136,3 +157,32 @@ async def reject(
     else:
         cli.printer.value(cli.printer.as_json(response))
     return exits.SUCCESS
+
+
+async def _decide(cli: Cli, flow_id: str, step: str | None, started_at: str, request: DecideApprovalRequest) -> int:
+    """Approve or reject a step, unless it has been retried since it started at this time."""
+    from anvilmq_cli.input import step_lookup
+
+    request.if_started_at_ms = _start_time_ms(started_at)
+    async with cli.admin() as admin:
+        root = (await step_lookup.fetch(admin, flow_id)).root
+        request.job_id = root.job.job_id
+        request.step = step or step_lookup.awaiting_signal(root)
+        response = await admin.decide_approval(request)
+    if cli.printer.format.is_table:
+        verdict = "approved" if request.HasField("approve_json") else "rejected"
+        cli.terminal.out(f"{request.step} {'was already ' if response.existing else ''}{verdict}")
+    else:
+        cli.printer.value(cli.printer.as_json(response))
+    return exits.SUCCESS
+
+
+def _start_time_ms(text: str) -> int:
+    """Parse a start time as `flow approvals` prints it in a table or in JSON."""
+    if re.fullmatch("[1-9][0-9]{0,14}", text):
+        return int(text)
+    with suppress(ValueError):
+        moment = datetime.fromisoformat(text)
+        if moment.tzinfo is not None and moment.timestamp() > 0:
+            return round(moment.timestamp() * 1_000)
+    raise exits.UsageError("--if-started-at", f"must be the time that `anvilmq flow approvals ID` shows, got {text!r}")

@@ -90,6 +90,8 @@ async def apply(
         response = await admin.upsert_flow_template(UpsertFlowTemplateRequest(template=template, dry_run=dry_run))
         if response.outcome == UPSERT_OUTCOME_UPDATED and (count := response.template.runs.unpinned):
             cli.terminal.note(f"warning: {template.name}: {job_reasons.edit_reaches_runs(count)}")
+        if count := response.template.runs.uncounted:
+            cli.terminal.note(f"warning: {template.name}: {job_reasons.uncounted_runs(count)}")
         return response
 
     return await applying.apply(cli, _entries(cli, files), views.upserted(), upsert, dry_run=dry_run)

@@ -67,7 +67,7 @@ def roots(now_ms: int, parameters: Mapping[str, str], times: Mapping[str, str]) 
             Column("ID", lambda job: job.job_id),
             Column("QUEUE", lambda job: job.queue),
             Column("NAME", lambda job: job.name),
-            Column("STATE", _state_text),
+            Column("STATE", _root_state_text),
             Column("AGE", lambda job: time_text.age(job.created_at_ms, now_ms)),
             Column("FOR", lambda job: times.get(job.job_id, "")),
             Column("PARAMETERS", lambda job: parameters.get(job.job_id, "")),
@@ -103,6 +103,8 @@ def template(now_ms: int) -> View[templates.FlowTemplate]:
             ("Version", template.version),
             ("Updates", "new runs only" if template.update_policy else ""),
             ("Concurrency", flow_steps.describe_concurrency(template)),
+            ("Waiting runs", str(template.runs.waiting or "")),
+            ("Uncounted runs", str(template.runs.uncounted or "")),
             ("Old runs", str(template.runs.outdated or "")),
             ("Warnings", "\n".join(template.warnings)),
             ("Owner", proto_values.owner_text(template)),
@@ -139,6 +141,10 @@ def tree_lines(node: types.FlowNode, head: str = "", indent: str = "") -> list[s
         is_last = index == len(node.children) - 1
         lines += tree_lines(child, f"{indent}{'└─ ' if is_last else '├─ '}", f"{indent}{'   ' if is_last else '│  '}")
     return lines
+
+
+def _root_state_text(root: types.Job) -> str:
+    return "awaiting_slot" if flow_steps.awaits_slot(root) else _state_text(root)
 
 
 def _state_text(flow: types.Job | flows.FlowSummary) -> str:

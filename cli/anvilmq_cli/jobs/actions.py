@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq.tooling import job_reasons
+from anvilmq.tooling import job_reasons, lost_files
 from anvilmq.tooling.action_pages import FilterRequest
 from anvilmq.tooling.flow_steps import RUNNING_STATES
 from anvilmq_cli import exits
@@ -93,11 +93,15 @@ def retry(
     """Return the action that retries jobs. Children go first so that their parents wait for them again."""
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
-        response = await admin.retry_job(RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart))
+        request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
+        await lost_files.check(admin, request, retry_from="use `anvilmq flow retry --from` with the step")
+        response = await admin.retry_job(request)
         if response.pinned_templates:
             warn(f"job {job_id}: {job_reasons.repinned(response.pinned_templates)}")
         if response.later_steps:
             warn(f"warning: job {job_id}: {job_reasons.later_steps(response.later_steps)}")
+        for warning in response.warnings:
+            warn(f"warning: job {job_id}: {warning}")
         return "retried", 1
 
     outcomes = {"retried": "retried", SKIPPED: "skipped"}
@@ -112,6 +116,8 @@ def redrive(failed_in: str, *, skip_compensated: bool, warn: Callable[[str], Non
         response = await admin.redrive_job(RedriveJobRequest(job_id=job_id))
         if response.later_steps:
             warn(f"warning: job {response.job_id}: {job_reasons.later_steps(response.later_steps)}")
+        for warning in response.warnings:
+            warn(f"warning: job {response.job_id}: {warning}")
         return "redriven", 1
 
     async def failed_job(admin: Admin, job_id: str) -> str:

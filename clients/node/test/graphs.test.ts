@@ -294,3 +294,47 @@ test("a template runs for a chosen time and time zone", async (t) => {
   assert.deepEqual(await run.waitUntilFinished(), { echo: ["2019-12-24T23:30:00.000Z", "2019-12-25"] });
   await assert.rejects(flows.runTemplate(queueName, {}, { at: new Date("soon") }), /options\.at/);
 });
+
+test("a retry can be planned, and can mark several steps as done", async (t) => {
+  const { queueName, flows, work } = setup(t);
+  work(async (job) => {
+    if (job.data !== "ada") throw new UnrecoverableError("declined");
+  });
+  const graph = new Graph("payroll");
+  graph.step("pay", { queueName, forEach: ["ada", "bob", "cy"], data: item });
+
+  const run = await flows.addGraph(graph);
+  await assert.rejects(run.waitUntilFinished(), /declined/);
+  const planned = await run.planRetry({ done: "pay.1" });
+  assert.deepEqual(
+    planned.map(({ path, hasCompleted }) => [path, hasCompleted]),
+    [["pay.2", false]],
+  );
+  await assert.rejects(run.retry({ done: ["pay.1", ""] }), /options\.done\[1\]/);
+  await run.retry({ done: ["pay.1", "pay.2"] });
+  assert.deepEqual(await run.planRetry(), []);
+});
+
+test("a limited run passes its slot on once a processor that timed out has stopped", async (t) => {
+  const { queueName, flows, work } = setup(t);
+  const events: string[] = [];
+  work(
+    async (_job, _token, signal) => {
+      events.push("start");
+      if (events.length === 1) await new Promise((resolve) => signal.addEventListener("abort", resolve));
+      events.push("end");
+    },
+    { concurrency: 2 },
+  );
+  const graph = new Graph("migrate");
+  graph.step("migrate", { queueName, opts: { timeout: 1000, attempts: 1 } });
+  await flows.storeTemplate(queueName, graph, { concurrency: { limit: 1 } });
+
+  await flows.runTemplate(queueName);
+  await flows.runTemplate(queueName);
+  await until(() => events.length >= 2);
+  const stoppedAt = Date.now();
+  await until(() => events.length === 4);
+  assert.ok(Date.now() - stoppedAt < 29_000, "the broker waited as if the worker had sent no report");
+  assert.deepEqual(events, ["start", "end", "start", "end"]);
+});

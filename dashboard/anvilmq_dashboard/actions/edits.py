@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from anvilmq import durations
 from anvilmq.tooling import flow_steps
-from anvilmq_dashboard.presentation import formats
+from anvilmq_dashboard.actions import retries
 from anvilmq_dashboard.web.context import Context
 from anvilmq_dashboard.web.step_paths import step_path
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
@@ -36,7 +36,9 @@ async def show_form(context: Context) -> Response:
 
 async def _done_form(context: Context) -> Response:
     job = (await context.admin.get_job(job_api.GetJobRequest(job_id=context.param("id")))).job
-    return context.render("edit_done.html", job=job, path=await step_path(context, job, {}))
+    effect, other_failed = await retries.plan_done(context, job)
+    path = await step_path(context, job, {})
+    return context.render("edit_done.html", job=job, path=path, effect=effect, other_failed=other_failed)
 
 
 async def _approval_form(context: Context) -> Response:
@@ -97,8 +99,7 @@ async def _save_payload(context: Context, form: Mapping[str, str]) -> str:
     job = (await context.admin.update_job(job_api.UpdateJobRequest(job_id=job_id, data=data, if_revision=revision))).job
     if not job.finished_at_ms:
         return "Saved the payload."
-    response = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
-    return f"Saved the payload. The job will run again.{formats.later_steps(response.later_steps)}"
+    return f"Saved the payload. {await retries.retry_job(context, job_id)}"
 
 
 async def _send_signal(context: Context, form: Mapping[str, str]) -> str:
@@ -123,13 +124,13 @@ async def _decide(context: Context, form: Mapping[str, str]) -> str:
 
 
 async def _mark_done(context: Context, form: Mapping[str, str]) -> str:
-    request = flow_api.RetryFlowRequest(flow_id=context.param("flow"), done_step=context.param("id"))
-    if not request.done_step:
+    if not context.param("id"):
         raise HTTPException(400, "The id of the step is required.")
-    if form.get("result", "").strip():
-        request.done_result_json = _json(form, "result").decode()
-    response = await context.admin.retry_flow(request)
-    return f"The step was marked as done, and the flow continues.{formats.later_steps(response.later_steps)}"
+    others = [name.removeprefix("also-") for name in form if name.startswith("also-")]
+    result_json = _json(form, "result").decode() if form.get("result", "").strip() else ""
+    if others and result_json:
+        raise HTTPException(400, "A result applies to a single step. Clear the result, or the other steps.")
+    return await retries.mark_done(context, context.param("flow"), [context.param("id"), *others], result_json)
 
 
 def _json(form: Mapping[str, str], name: str) -> bytes:

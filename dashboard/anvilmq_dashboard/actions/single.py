@@ -10,7 +10,8 @@ from typing import Final, NamedTuple
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq.tooling import lost_files, proto_values
+from anvilmq.tooling import proto_values
+from anvilmq_dashboard.actions import retries
 from anvilmq_dashboard.presentation import formats
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
@@ -32,21 +33,6 @@ def audit_reason(context: Context, verb: str) -> str:
     """Return the reason that the broker stores with a pause or cancellation."""
     name = context.info.caller.name
     return f"{verb} in the dashboard{f' by {name}' if name else ''}."
-
-
-async def _retry_job(context: Context, job_id: str) -> str:
-    response = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
-    return f"The job will run again.{formats.later_steps(response.later_steps)}"
-
-
-async def _restart_job(context: Context, job_id: str) -> str:
-    response = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id, reset_attempts=True, restart=True))
-    return f"The job will run again from its first step.{formats.later_steps(response.later_steps)}"
-
-
-async def _redrive_job(context: Context, job_id: str) -> str:
-    job = await context.admin.redrive_job(job_api.RedriveJobRequest(job_id=job_id))
-    return f"Sent the job back to {job.queue}.{formats.later_steps(job.later_steps)}"
 
 
 async def _promote_job(context: Context, job_id: str) -> str:
@@ -74,19 +60,6 @@ async def _stop_job(context: Context, job_id: str) -> str:
 async def _delete_job(context: Context, job_id: str) -> str:
     response = await context.admin.delete_job(job_api.DeleteJobRequest(job_id=job_id))
     return f"Deleted {formats.plural(response.deleted_count, 'job')}."
-
-
-async def _retry_flow(context: Context, flow_id: str) -> str:
-    response = await context.admin.retry_flow(flow_api.RetryFlowRequest(flow_id=flow_id))
-    return f"Retried {formats.plural(response.retried_count, 'job')}.{formats.later_steps(response.later_steps)}"
-
-
-async def _retry_step(context: Context, job_id: str) -> str:
-    await lost_files.check_retry(context.admin, job_id, retry_from="retry from")
-    response = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
-    if response.state in (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED):
-        return "The step was reset, but its conditions or inputs still keep it from running."
-    return f"The step and the steps after it will run again.{formats.later_steps(response.later_steps)}"
 
 
 async def _approve_step(context: Context, job_id: str) -> str:
@@ -180,18 +153,6 @@ async def _describe_job_deletion(context: Context) -> str:
     return f"Job {context.param('id')}{descendants} will be deleted. This cannot be undone."
 
 
-async def _describe_flow_retry(context: Context) -> str:
-    flow = await context.admin.get_flow(flow_api.GetFlowRequest(job_id=context.param("id"), depth=1))
-    if flow.root.job.jobless:
-        return "The failed steps and every step after them will run again. Other steps keep their results."
-    counts = flow.counts
-    return f"{formats.plural(counts.failed + counts.cancelled, 'failed or cancelled job')} will run again."
-
-
-async def _describe_step_retry(_context: Context) -> str:
-    return "This step and every step after it will run again. Their results and approvals will be deleted."
-
-
 async def _describe_approval(context: Context) -> str:
     return f"The step {context.param('signal')} will complete, and the steps that wait for it can start."
 
@@ -234,15 +195,15 @@ class Action(NamedTuple):
 
 
 ACTIONS: Final = {
-    "retry-job": Action(_retry_job),
-    "restart-job": Action(_restart_job, _describe_job_restart),
-    "redrive-job": Action(_redrive_job),
+    "retry-job": Action(retries.retry_job),
+    "restart-job": Action(retries.restart_job, _describe_job_restart),
+    "redrive-job": Action(retries.redrive_job),
     "promote-job": Action(_promote_job),
     "cancel-job": Action(_cancel_job, _describe_job_cancellation),
     "stop-job": Action(_stop_job, _describe_job_stop),
     "delete-job": Action(_delete_job, _describe_job_deletion),
-    "retry-flow": Action(_retry_flow, _describe_flow_retry),
-    "retry-step": Action(_retry_step, _describe_step_retry),
+    "retry-flow": Action(retries.retry_flow, retries.describe_flow_retry),
+    "retry-step": Action(retries.retry_step, retries.describe_step_retry),
     "approve-step": Action(_approve_step, _describe_approval),
     "cancel-flow": Action(_cancel_flow, _describe_flow_cancellation),
     "stop-flow": Action(_stop_flow, _describe_flow_stop),

@@ -11,6 +11,7 @@ import math
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from anvilmq import errors
@@ -160,7 +161,14 @@ class FlowPoller:
             return
         latest = steps.statuses(flow.root)
         is_reported = bool(known and known.is_reported and known.steps == latest)
-        self._graphs[entry.key] = _Graph(flow.counts, now, latest, warnings, steps.awaited_slot(flow.root), is_reported)
+        slot_wait = steps.awaited_slot(flow.root, partial(self._name_of_run, entry.key.namespace))
+        self._graphs[entry.key] = _Graph(flow.counts, now, latest, warnings, slot_wait, is_reported)
+
+    def _name_of_run(self, namespace: str, flow_id: str) -> str:
+        for entry in self._ctx.registry.of(namespace, model.FLOW_RUN):
+            if flow_id and entry.flow_id == flow_id:
+                return f"FlowRun {entry.key.name}"
+        return ""
 
     async def _blocker(self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float) -> str:
         """Describe what blocks an unfinished flow. It is looked up twice per resync, and when a blocked flow progresses."""

@@ -68,11 +68,11 @@ async def sweep(ctx: Context, template: model.Resource, status: dict[str, Any]) 
     key = template.key
     try:
         stored = await ctx.brokers.template(key.namespace, key.name)
-        status = definition.with_outdated_runs(status, stored.runs.outdated)
+        status = definition.with_run_counts(status, stored.runs.outdated, stored.runs.uncounted)
         if model.WORKER_POOL in ctx.settings.kinds:
             needed = {stored.owner.spec_hash, *stored.runs.outdated_spec_hashes}
             await _keep_only(ctx, template, needed if ctx.settings.runs_handlers else set())
-        if not stored.runs.outdated:
+        if not stored.runs.outdated and not stored.runs.uncounted:
             return status
     except errors.NotFound:
         return status

@@ -45,6 +45,7 @@ class Stored(msgspec.Struct, frozen=True):
     """A refused pod or an active CronJob, either of which threatens the scheduler's next run."""
     warnings: tuple[str, ...] | None = None
     """The warnings about a template, if the broker has just checked it."""
+    uncounted_runs: int = 0
     outdated_runs: int | None = None
     """The number of runs on older revisions of a template, if the broker has just stored it."""
     last_run: dict[str, str] | None = None
@@ -262,7 +263,8 @@ def _with_hash(resource: model.Resource, status: dict[str, Any], stored: Stored,
     status["appliedHash"] = stored.spec_hash
     if resource.key.kind == model.FLOW_TEMPLATE:
         status = {name: value for name, value in status.items() if name != "warnings" or stored.warnings is None}
-        status = status if stored.outdated_runs is None else with_outdated_runs(status, stored.outdated_runs)
+        if stored.outdated_runs is not None:
+            status = with_run_counts(status, stored.outdated_runs, stored.uncounted_runs)
         is_checked = stored.warnings or (stored.warnings is not None and _has_conditions(resource))
         return status | _shape(resource) | ({"warnings": list(stored.warnings or ())} if is_checked else {})
     return with_runs(resource, status, stored, now_ms)
@@ -307,9 +309,11 @@ def pins_runs(resource: model.Resource) -> bool:
     return resource.spec.get("updatePolicy") == "NewRuns"
 
 
-def with_outdated_runs(status: dict[str, Any], count: int) -> dict[str, Any]:
-    """Return a template's status with the number of runs on older revisions, which is omitted if there are none."""
-    return {key: value for key, value in (status | {"outdatedRuns": count}).items() if count or key != "outdatedRuns"}
+def with_run_counts(status: dict[str, Any], outdated: int, uncounted: int) -> dict[str, Any]:
+    """Return a template's status with its runs on older revisions, and outside its limit. Zeros are omitted."""
+    counts = {"outdatedRuns": outdated, "uncountedRuns": uncounted}
+    others = {key: value for key, value in status.items() if key not in counts}
+    return others | {key: count for key, count in counts.items() if count}
 
 
 def has_handlers(resource: model.Resource) -> bool:

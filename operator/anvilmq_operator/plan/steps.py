@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from anvilmq.tooling import flow_steps, job_reasons
@@ -38,10 +39,17 @@ def awaited_signal(steps: Statuses, flow_id: str) -> str:
     )
 
 
-def awaited_slot(root: flow_service_pb2.FlowTree) -> str:
-    """Give the place in line of a flow, or of one of its steps, that is waiting for a slot. Otherwise, return ""."""
+def awaited_slot(root: flow_service_pb2.FlowTree, name_holder: Callable[[str], str] | None = None) -> str:
+    """Give the place in line of a flow, or of one of its steps, that is waiting for a slot. Otherwise, return "".
+
+    `name_holder` returns a name for the holder's ID, or "" if it has none.
+    """
     jobs = {"the run": root.job} | {f"step {child.job.node_key}": child.job for child in root.children}
-    return next((f"{subject} is {wait}" for subject, job in jobs.items() if (wait := _slot_wait(job))), "")
+    for subject, job in jobs.items():
+        if flow_steps.awaits_slot(job):
+            holder = name_holder(job.wait.holder_job_id) if name_holder else ""
+            return f"{subject} is {job_reasons.describe_slot_wait(job.wait, holder)}"
+    return ""
 
 
 def _slot_wait(job: types_pb2.Job) -> str:

@@ -20,7 +20,7 @@ from anvilmq._transport import features
 from anvilmq.admin import Admin
 from anvilmq.handles import get_job
 from anvilmq.options import check_run_key
-from anvilmq.tooling import job_reasons, proto_values, run_times
+from anvilmq.tooling import job_reasons, proto_values, retry_plans, run_times
 from anvilmq.tooling.paging import all_pages
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
@@ -254,17 +254,32 @@ async def cancel(client: Client, flow_id: str, reason: str, force: bool = False)
     return response.cancelled_count + response.signalled_count
 
 
-async def retry(client: Client, flow_id: str, reset_attempts: bool, done: str = "", result: object = ...) -> int:
+async def retry(
+    client: Client, flow_id: str, reset_attempts: bool, done: str | Sequence[str] = "", result: object = ...
+) -> int:
     """Retry a flow's failed jobs and return their number.
 
     The request is sent only once, because a repeat would report a different count.
     """
-    request = pb.RetryFlowRequest(flow_id=flow_id, reset_attempts=reset_attempts, done_step=done)
-    if isinstance(result, bytes | bytearray | memoryview):
-        raise TypeError("result: must be a JSON value, got bytes; decode them first")
-    if result is not ...:
-        request.done_result_json = _codec.encode(result)[0].decode()
+    request = _retry_request(flow_id, done, result)
+    request.reset_attempts = reset_attempts
     response = await Admin(client.transport()).retry_flow(request)
     if response.later_steps:
         _log.warning("retry_after_later_steps: flow %s: %s", flow_id, job_reasons.later_steps(response.later_steps))
     return response.retried_count
+
+
+async def plan_retry(client: Client, flow_id: str, done: str | Sequence[str], result: object) -> pb.PlanRetryResponse:
+    """Return what `retry` would do."""
+    return await retry_plans.fetch(Admin(client.transport()), _retry_request(flow_id, done, result))
+
+
+def _retry_request(flow_id: str, done: str | Sequence[str], result: object) -> pb.RetryFlowRequest:
+    request = pb.RetryFlowRequest(flow_id=flow_id)
+    if done:
+        retry_plans.set_done(request, [done] if isinstance(done, str) else done)
+    if isinstance(result, bytes | bytearray | memoryview):
+        raise TypeError("result: must be a JSON value, got bytes; decode them first")
+    if result is not ...:
+        request.done_result_json = _codec.encode(result)[0].decode()
+    return request

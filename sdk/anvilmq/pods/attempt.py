@@ -12,6 +12,7 @@ from anvilmq.manifests import allowed_names, pod_references
 from anvilmq.manifests.resources import FLOW_TEMPLATE, GROUP, Malformed
 from anvilmq.pods import parts
 from anvilmq.pods.handlers import POOL_LABEL, Handler, Pool, pool_owner
+from anvilmq_common.jobs import SLOT_DIGEST_LENGTH, SLOT_HEADER_PREFIX
 
 JOB_ID: Final = f"{GROUP}/job-id"
 GROUP_HASH: Final = f"{GROUP}/group-hash"
@@ -51,7 +52,7 @@ RESULT_FILE: Final = "ANVILMQ_RESULT_FILE"
 MAX_PAYLOAD_BYTES: Final = 128 << 10
 PAYLOAD_DIRECTORY: Final = "/var/run/anvilmq"
 
-_SLOT_HEADER: Final = re.compile(r"anvilmq-(slot-[0-9a-f]{32})")
+_SLOT_HEADER: Final = re.compile(f"{SLOT_HEADER_PREFIX}([0-9a-f]{{{SLOT_DIGEST_LENGTH}}})")
 _PAYLOAD: Final = f"{GROUP}/payload"
 _ID: Final = re.compile(r"[0-9A-Za-z]{1,63}")
 _SAMPLE_UID: Final = "00000000-0000-0000-0000-000000000000"
@@ -144,8 +145,12 @@ def relations(job_id: str, queue: str, group_id: str | None, scheduler: str | No
 
 def slot_labels(headers: Mapping[str, str]) -> dict[str, str]:
     """Return a label for each concurrency slot that a step runs in. Its value is the ID of the slot's holder."""
-    matches = ((_SLOT_HEADER.fullmatch(name), holder) for name, holder in headers.items())
-    return {f"{GROUP}/{match[1]}": holder for match, holder in matches if match and _ID.fullmatch(holder)}
+    labels = {}
+    for name, holder in headers.items():
+        match = _SLOT_HEADER.fullmatch(name)
+        if match and _ID.fullmatch(holder):
+            labels[f"{GROUP}/slot-{match[1]}"] = holder
+    return labels
 
 
 def readable_labels(

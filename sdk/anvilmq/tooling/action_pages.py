@@ -47,6 +47,7 @@ class ActionResult(msgspec.Struct, frozen=True):
         compensated: The IDs of the failed jobs that a retry or redrive skipped because of `skip_compensated`.
         handled: In a dry run of a retry or redrive, the IDs of the failed jobs that it would skip because their
             workflows have handled the failure.
+        warnings: The broker's warnings about a retry or redrive, such as that a job runs outside a concurrency limit.
     """
 
     changed: int = 0
@@ -55,6 +56,7 @@ class ActionResult(msgspec.Struct, frozen=True):
     skip_reasons: dict[str, str] = {}
     compensated: list[str] = []
     handled: list[str] = []
+    warnings: list[str] = []
 
     @property
     def processed(self) -> int:
@@ -83,4 +85,5 @@ class ActionPages:
             {**getattr(response, "skip_reasons", {}), **self.result.skip_reasons},
             [*self.result.compensated, *getattr(response, "compensated_job_ids", ())],
             [*self.result.handled, *getattr(response, "handled_job_ids", ())],
+            list(dict.fromkeys([*self.result.warnings, *getattr(response, "warnings", ())])),
         )

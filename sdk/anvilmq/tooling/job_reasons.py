@@ -118,10 +118,16 @@ def _describe_obstacle(job: types.Job, now_ms: int) -> str:
     return f"{message}{until}{since}{unread}{compensating}{_last_release(job)}"
 
 
-def describe_slot_wait(wait: types.WaitInfo) -> str:
-    """Give a run's place in line for a slot, and the holder if the caller may know it."""
+def uncounted_runs(count: int) -> str:
+    """Explain that a template's concurrency limit does not apply to some of its runs."""
+    runs = "1 unfinished run, because it" if count == 1 else f"{count:,} unfinished runs, because they"
+    return f"the concurrency limit does not count {runs} began before the limit was added, or its key or name changed"
+
+
+def describe_slot_wait(wait: types.WaitInfo, holder_name: str = "") -> str:
+    """Give a run's place in line for a slot, and the holder if the caller may know it. A name replaces its ID."""
     place = f"number {wait.jobs_ahead + 1}" if wait.jobs_ahead < 1_000 else "behind 1000 or more"
-    holder = f", held by {wait.holder_job_id}" if wait.holder_job_id else ""
+    holder = f", held by {holder_name or wait.holder_job_id}" if wait.holder_job_id else ""
     return f"waiting for a concurrency slot ({place} in line{holder})"
 
 

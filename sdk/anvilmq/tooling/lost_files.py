@@ -6,10 +6,10 @@ from collections import defaultdict
 from typing import TYPE_CHECKING
 
 from anvilmq import errors
-from anvilmq.tooling import flow_steps, paging, pod_progress, proto_values
+from anvilmq.tooling import flow_steps, paging, pod_progress, proto_values, retry_plans
 from anvilmq_proto.v1 import types_pb2 as types
-from anvilmq_proto.v1.flow_service_pb2 import FlowTree
-from anvilmq_proto.v1.job_service_pb2 import JobFilter, ListJobsRequest
+from anvilmq_proto.v1.flow_service_pb2 import FlowTree, RetryFlowRequest
+from anvilmq_proto.v1.job_service_pb2 import JobFilter, ListJobsRequest, RetryJobRequest
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
@@ -23,24 +23,47 @@ async def check_retry(admin: Admin, job_id: str, *, retry_from: str) -> None:
         job_id: The step to retry from.
         retry_from: The words that come before another step's name in the remedy.
     """
+    await check(admin, RetryJobRequest(job_id=job_id), retry_from=retry_from)
+
+
+async def check(admin: Admin, request: RetryFlowRequest | RetryJobRequest, *, retry_from: str) -> None:
+    """Like `check_retry`, for any retry of a flow or a job."""
+    is_job = isinstance(request, RetryJobRequest)
+    target = request.job_id if isinstance(request, RetryJobRequest) else request.flow_id
     # The retry must not depend on these reads, which an old broker or a limited token may refuse.
     try:
-        root = (await admin.get_flow(flow_steps.whole_flow(job_id))).root
+        repeated = await _completed_steps_in_plan(admin, request)
+        can_repeat_users = is_job if repeated is None else bool(repeated)
+        if not can_repeat_users:
+            return
+        root = (await admin.get_flow(flow_steps.whole_flow(target))).root
         workspaces = await _deleted_workspaces(admin, root)
     except errors.CallError:
         return
     steps = list(flow_steps.descendants(root))
-    if not workspaces or not (step := next((step for step in steps if step.job.job_id == job_id), None)):
-        return
-    repeated = _repeated(root, [*step.parents, step.name])
-    if not (lacking := [users for users in workspaces if users & repeated and users - repeated]):
+    step = next((step for step in steps if step.job.job_id == target), None)
+    if repeated is None:
+        repeated = _repeated(root, [*step.parents, step.name]) if step else set()
+    lacking = [users for users in workspaces if users & repeated and users - repeated]
+    if not lacking:
         return
     needed = set[str]().union(*lacking)
     first = next((other for other in reversed(steps) if needed <= _repeated(root, [*other.parents, other.name])), None)
-    problem = f"the retry of {step.path!r} needs files from a workspace that was deleted when its run succeeded"
-    raise errors.FailedPrecondition(
-        f"{problem}; start a new run" + (f", or {retry_from} {first.path}" if first else "")
-    )
+    subject = f"the retry of {step.path!r}" if step else "the retry"
+    problem = f"{subject} needs files from a workspace that was deleted when its run succeeded"
+    remedy = f"start a new run, or {retry_from} {first.path}" if first else "start a new run"
+    raise errors.FailedPrecondition(f"{problem}; {remedy}")
+
+
+async def _completed_steps_in_plan(admin: Admin, request: RetryFlowRequest | RetryJobRequest) -> set[str] | None:
+    """Return the IDs of the completed steps that a retry repeats, or None if the broker cannot list them."""
+    try:
+        plan = await retry_plans.fetch(admin, request)
+    except errors.Unimplemented:
+        return None
+    if plan.truncated:
+        return None
+    return {step.job_id for step in plan.steps if step.path and not step.done and retry_plans.has_completed(step)}
 
 
 async def _deleted_workspaces(admin: Admin, root: FlowTree) -> list[set[str]]:
@@ -57,7 +80,7 @@ async def _deleted_workspaces(admin: Admin, root: FlowTree) -> list[set[str]]:
 
 
 def _repeated(graph: FlowTree, path: list[str]) -> set[str]:
-    """Return the IDs of a step, the steps after it in each enclosing graph, and the jobs below them."""
+    """Guess a retry's plan: the IDs of a step, the steps after it in each enclosing graph, and the jobs below them."""
     if not path:
         return {node.job.job_id for node in proto_values.walk(graph)}
     step = next((child for child in graph.children if child.job.node_key == path[0]), None)

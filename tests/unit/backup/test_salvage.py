@@ -217,6 +217,17 @@ def test_lost_run_passes_its_slot_on(tmp_path):
     store.store.stop()
 
 
+def test_damaged_table_of_slots_costs_only_the_unfinished_runs_that_have_a_limit(tmp_path):
+    store = open_store(tmp_path / "data")
+    for name, limit in (("plain", None), ("limited", RunLimit("limited"))):
+        nodes = graphs.template_nodes(graphs.step("work"), finally_steps=[graphs.step("unlock")])
+        store.send(UpsertTemplate(name, TemplateSpec(nodes, concurrency=limit)))
+        store.send(RunTemplate(name))
+    store.store.stop()
+    zero_newest_rows(tmp_path / "data", "slots", "sqlite_autoindex_slots_1")
+    assert [flow.template for flow in run(tmp_path / "data").lost_flows] == ["limited"]
+
+
 def zero_newest_rows(data_dir, *tables, size=PAGE_BYTES):
     """Zero the end of each table's last leaf page."""
     database = data_dir / volume.DATABASE

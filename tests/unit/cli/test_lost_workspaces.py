@@ -4,6 +4,8 @@ import json
 
 import pytest
 
+from anvilmq_broker.gateway import features
+
 TEMPLATES = """
 name: site
 steps:
@@ -66,3 +68,15 @@ def test_no_step_is_suggested_if_none_recreates_all_files(shell, broker):
 def test_retry_that_needs_no_deleted_files_goes_ahead(shell, broker, steps, step):
     flow_id = run(shell, broker, "site", steps)
     assert shell.run(f"flow retry {flow_id} --from {step}").out == f"retried from {step}\n"
+
+
+def test_retry_of_the_step_by_its_id_is_refused_too(shell, broker):
+    run(shell, broker, "site", 3)
+    (publish,) = [job for job in broker.jobs() if job.name == "publish"]
+    assert "needs files from a workspace that was deleted" in shell.run("job retry", publish.job_id).err
+
+
+def test_plan_is_guessed_for_an_older_broker(shell, broker, monkeypatch):
+    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"retry_plans"}))
+    flow_id = run(shell, broker, "site", 3)
+    assert shell.run(f"flow retry {flow_id} --from publish").err.endswith("or use --from build\n")

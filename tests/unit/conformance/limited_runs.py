@@ -31,9 +31,12 @@ async def team_gateway(api, *queues):
     return gateway, {"authorization": "Bearer team"}
 
 
-async def fail_by_call(api, caller):
-    """Fail a running job because the call named "call" has failed."""
+async def fail_by_call(api, caller, later_step=None):
+    """Fail a running job because the call named "call" has failed. It can save another step after that failure."""
     lease = {"job_id": caller.job_id, "lease_token": caller.lease_token}
-    failure = {"kind": "CHECKPOINT_KIND_CALL", "name": "call", "status": "CHECKPOINT_STATUS_FAILED"}
-    await api.call("SaveSteps", steps=[lease | failure | {"error": {"message": "failed"}}])
+    failure = {"kind": "CHECKPOINT_KIND_CALL", "name": "call", "status": "CHECKPOINT_STATUS_FAILED", "turn": 1}
+    steps = [lease | failure | {"error": {"message": "failed"}}]
+    if later_step:
+        steps.append(lease | {"name": later_step, "turn": 2, "after_turn": 1})
+    await api.call("SaveSteps", steps=steps)
     await api.settle(caller, "FAIL", non_retryable=True, discarded_failures=["call"])

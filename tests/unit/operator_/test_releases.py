@@ -454,3 +454,22 @@ async def test_run_names_a_clean_up_step_that_was_skipped_for_a_missing_result(h
     assert harness.status(*RUN)["warnings"] == [
         "clean-up step 'destroy': skipped because it needs the result of step 'build', which failed"
     ]
+
+
+async def test_waiting_run_names_the_flow_run_that_holds_its_slot(harness, admin):
+    await put_template(harness, concurrency={})
+    holder = make_run(params={}, templateRef={"name": "import"})
+    holder["metadata"] |= {"name": "earlier", "creationTimestamp": conditions.rfc3339(harness.clock.wall_ms())}
+    await apply(harness, "FlowRun", holder)
+    await put_run(harness)
+    assert (await poll(harness))["message"].endswith("(number 1 in line, held by FlowRun earlier)")
+
+
+async def test_template_counts_the_runs_outside_its_limit_until_they_end(harness, admin):
+    await put_template(harness, updatePolicy="AllRuns")
+    flow_id = await put_run(harness)
+    await put_template(harness, updatePolicy="AllRuns", concurrency={})
+    assert harness.status("FlowTemplate", "import")["uncountedRuns"] == 1
+    await admin.cancel_flow(flow_service_pb2.CancelFlowRequest(flow_id=flow_id))
+    await harness.converge("FlowTemplate", "import")
+    assert "uncountedRuns" not in harness.status("FlowTemplate", "import")

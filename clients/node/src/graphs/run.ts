@@ -8,6 +8,7 @@ import type { WaitOptions } from "../queries/wait";
 import type { Connection } from "../transport/connection";
 import { type Decision, decide } from "./approvals";
 import { mapShape, type Shape } from "./pipelines";
+import { type PlannedStep, planRetry, type RetryOptions, retryRequest } from "./retries";
 
 /** A graph that has been added. */
 export class GraphRun<Result = Untyped> {
@@ -68,20 +69,22 @@ export class GraphRun<Result = Untyped> {
   /**
    * Resets the failed steps and every step after them. Other steps keep their results.
    *
-   * `done` names a failed step or item to record as completed without running it. Without a `result`, a step that
-   * refers to its result fails.
+   * `done` names one or more failed steps or items to record as completed without running them. If they are all done
+   * already, nothing is retried. A single step can have a `result`. Without one, a step that refers to its result fails.
    */
-  async retry(options: { done?: string; result?: unknown } = {}): Promise<void> {
-    shape({ done: text, result: () => undefined })(options, "options");
-    const doneStep = options.done ?? "";
-    const doneResultJson = options.result === undefined ? "" : toJson(options.result, "options.result");
-    if (doneStep || doneResultJson) await this.#connection.require("done_steps");
-    const { laterSteps } = await this.#connection.callOnce("RetryFlow", { flowId: this.id, doneStep, doneResultJson });
+  async retry(options: RetryOptions = {}): Promise<void> {
+    const request = await retryRequest(this.#connection, this.id, options);
+    const { laterSteps } = await this.#connection.callOnce("RetryFlow", request);
     if (laterSteps.length) {
       process.emitWarning(
         `flow ${this.id}: these steps ran after a failure, and are not undone: ${laterSteps.join(", ")}`,
       );
     }
+  }
+
+  /** Resolves to the steps that `retry` would run with these options, or rejects as it would. It changes nothing. */
+  async planRetry(options: RetryOptions = {}): Promise<PlannedStep[]> {
+    return planRetry(this.#connection, await retryRequest(this.#connection, this.id, options));
   }
 
   /** Cancels every unfinished step, and then runs the clean-up steps. `force` skips or stops those too. */

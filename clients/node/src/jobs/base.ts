@@ -491,7 +491,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   protected async [internal.requeue](request: Init<api.RetryJobRequest>): Promise<void> {
     if (request.ifState) await this[internal.connection].require("job_controls");
     if (request.restart) await this[internal.connection].require("durable_handlers");
-    const { laterSteps } = await this[internal.connection].callOnce("RetryJob", {
+    const { laterSteps, warnings } = await this[internal.connection].callOnce("RetryJob", {
       ...request,
       jobId: this[internal.brokerId],
     });
@@ -500,6 +500,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
         `job ${this.id}: these steps ran after its failure, and are not undone: ${laterSteps.join(", ")}`,
       );
     }
+    for (const warning of warnings) process.emitWarning(`job ${this.id}: ${warning}`);
     if (request.resetAttempts) this.attemptsMade = 0;
   }
 

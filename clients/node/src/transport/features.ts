@@ -28,6 +28,7 @@ const FEATURES = {
   ranges: "this call",
   redrive: "redrive",
   retention_counts: "a count or false in removeOnComplete or removeOnFail",
+  retry_plans: "a dry run of a retry, or marking several steps as done",
   run_limits: "a template's concurrency",
   run_times: "a run's time or time zone",
   strict_rate_limits: "a strict rate limit",

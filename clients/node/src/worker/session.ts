@@ -57,6 +57,8 @@ export class Session {
   maxFrameBytes = 4 << 20;
   readonly #settling: InFlight = new Map();
   readonly #renewing: InFlight = new Map();
+  /** Steps that have timed out while their processors are still running. */
+  readonly #stopping = new WeakSet<Attempt>();
   #unsent: Attempt[] = [];
   #watchdog: Watchdog | undefined;
   #stream: Stream<"Work"> | undefined;
@@ -120,6 +122,7 @@ export class Session {
 
   /** Sends the attempt's outcome unless its lease was lost, and requests jobs for any free capacity. */
   settle(attempt: Attempt): void {
+    if (this.#stopping.delete(attempt)) this.#reportStopped(attempt);
     if (this.held.has(attempt.leaseToken)) this.#unsent.push(attempt);
     this.#scheduleFlush();
   }
@@ -157,6 +160,12 @@ export class Session {
     this.#settling.clear();
     this.#renewing.clear();
     return error;
+  }
+
+  /** A run keeps its concurrency slot until this report. If it is lost, reconnecting has the same effect. */
+  #reportStopped({ jobId, leaseToken }: Attempt): void {
+    const settlements = [{ jobId, leaseToken, outcome: api.SettleOutcome.RELEASE, timedOut: true }];
+    if (this.#isOpen) this.#send({ settle: { seq: ++this.#seq, settlements } });
   }
 
   #send(frame: Request<"Work">): void {
@@ -333,6 +342,7 @@ export class Session {
       if (!attempt || attempt.settlement) continue;
       // After a lease has expired, the broker sends nothing more until a renewal or credit shows that the worker is alive.
       if (cause === api.InterruptCause.LEASE_LOST) this.#send({ renew: { leases: [attempt] } });
+      if (cause === api.InterruptCause.ATTEMPT_TIMEOUT && attempt.delivery.flowId) this.#stopping.add(attempt);
       if (cause === api.InterruptCause.CANCEL_REQUESTED) attempt.interrupt("CANCEL_REQUESTED", reason);
       else this.#lose(attempt, api.InterruptCause[cause] ?? "LEASE_LOST", reason);
     }

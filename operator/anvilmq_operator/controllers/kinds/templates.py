@@ -61,6 +61,7 @@ class TemplateKind(Kind):
             owner.spec_hash,
             warnings=None if self.broker.lacks("graph_composition") and not warnings else tuple(warnings),
             outdated_runs=runs.outdated,
+            uncounted_runs=runs.uncounted,
         )
         if is_edit and runs.unpinned:
             message = job_reasons.edit_reaches_runs(runs.unpinned)
@@ -102,7 +103,8 @@ class TemplateKind(Kind):
         status = self._with_current_warnings(status or dict(resource.status))
         if stored is not None and stored.last_run:
             status["lastRun"] = stored.last_run
-        if self._had_pool or "outdatedRuns" in status | dict(resource.status):
+        has_run_counts = {"outdatedRuns", "uncountedRuns"} & {*status, *resource.status}
+        if self._had_pool or has_run_counts:
             return await revisions.sweep(self.ctx, resource, status)
         return status
 

@@ -339,6 +339,20 @@ async def test_items_that_share_a_slot_do_not_repeat_their_calls_together(api):
 
 
 @rule("9.14")
+async def test_retry_that_would_start_a_called_graph_without_the_slot_is_rejected(api):
+    await api.put_template("apply", step("alter", job={"queue": "other"}))
+    await api.put_template("migrate", step("work"), concurrency={})
+    failed = await run(api)
+    (caller,) = await api.claim(1, QUEUE)
+    await api.call_child(caller, template={"name": "apply"})
+    await api.work(fail=["alter"], queue="other")
+    await fail_by_call(api, caller)
+    await run(api)
+    assert "concurrency slot" in (await api.rejection("RetryFlow", flow_id=failed)).message
+    assert await api.work(queue="other") == []
+
+
+@rule("9.14")
 async def test_retries_in_one_transaction_do_not_share_one_free_slot(api):
     await api.put_template("migrate", step("work"), concurrency={})
     failed = []

@@ -1,0 +1,85 @@
+"""Finds long lines for the concurrency slots of templates, and runs that wait for each other (rule 9.14)."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Final, NamedTuple
+
+from anvilmq import errors
+from anvilmq.admin import Admin
+from anvilmq.tooling import flow_steps, job_reasons, proto_values, time_text
+from anvilmq_proto.v1.flow_template_service_pb2 import GetFlowTemplateRequest
+from anvilmq_proto.v1.job_service_pb2 import GetJobRequest
+from anvilmq_proto.v1.types_pb2 import Job
+
+_LONG_LINE: Final = 100
+_LONG_WAIT_MS: Final = 3_600_000
+_MAX_COUNTED: Final = 1_000
+_MAX_FOLLOWED_RUNS: Final = 10
+
+
+class Problem(NamedTuple):
+    detail: str
+    remedy: str
+
+
+class SlotLines:
+    """Examines one limited template at a time, and reports each cycle of runs only once."""
+
+    def __init__(self, admin: Admin, now_ms: int) -> None:
+        self._admin = admin
+        self._now_ms = now_ms
+        self._reported: set[str] = set()
+
+    async def problems(self, template: str) -> AsyncIterator[Problem]:
+        """Yield the problems of a template that has a limit."""
+        try:
+            async for problem in self._examine(template):
+                yield problem
+        except errors.NotFound:
+            # The template or one of the runs has been removed since it was listed.
+            return
+
+    async def _examine(self, template: str) -> AsyncIterator[Problem]:
+        runs = (await self._admin.get_flow_template(GetFlowTemplateRequest(name=template))).template.runs
+        if runs.uncounted:
+            yield Problem(f"{template}: {job_reasons.uncounted_runs(runs.uncounted)}", "Wait for them, or cancel them.")
+        if not runs.waiting:
+            return
+        oldest = (await self._admin.get_job(GetJobRequest(job_id=runs.oldest_waiting_job_id))).job
+        if not flow_steps.awaits_slot(oldest):
+            return
+        waited_ms = self._now_ms - oldest.wait.since_at_ms
+        if runs.waiting >= _LONG_LINE or waited_ms >= _LONG_WAIT_MS:
+            # The broker examines 1,000 runs, some of which hold the slots.
+            bound = "at least " if runs.unpinned + runs.outdated >= _MAX_COUNTED or runs.waiting >= _MAX_COUNTED else ""
+            count = "1 run is" if runs.waiting == 1 else f"{bound}{runs.waiting:,} runs are"
+            yield Problem(
+                f"{template}: {count} waiting for a slot, the oldest for {time_text.short(waited_ms)}",
+                f"Raise concurrency.limit, or run `anvilmq job why {oldest.job_id}` to find the holder.",
+            )
+        cycle = await self._find_cycle(oldest)
+        if cycle and self._reported.isdisjoint(cycle):
+            self._reported.update(cycle)
+            yield Problem(
+                f"the runs {' and '.join(cycle)} are waiting for each other's slots",
+                f"Cancel one of them with `anvilmq flow cancel {cycle[-1]}`.",
+            )
+
+    async def _find_cycle(self, waiter: Job) -> list[str]:
+        """Follow each waiter to its holder, and return the flows of the holders if that leads back to one of them."""
+        flows: dict[str, str] = {}
+        holder_id = waiter.wait.holder_job_id
+        while holder_id and holder_id not in flows and len(flows) < _MAX_FOLLOWED_RUNS:
+            request = flow_steps.whole_flow(holder_id)
+            request.from_root = False
+            holder = (await self._admin.get_flow(request)).root
+            flows[holder_id] = holder.job.flow_id
+            waits = [node.job.wait for node in proto_values.walk(holder) if flow_steps.awaits_slot(node.job)]
+            # A loop's items can wait for each other's slots in turn, which is no cycle.
+            inside = {node.job.job_id for node in proto_values.walk(holder)}
+            holder_id = next((wait.holder_job_id for wait in waits if wait.holder_job_id not in inside), "")
+        if holder_id not in flows:
+            return []
+        in_cycle = list(flows)[list(flows).index(holder_id) :]
+        return sorted({flows[holder] for holder in in_cycle})

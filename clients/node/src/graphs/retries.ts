@@ -1,0 +1,55 @@
+import { type Init, toJson } from "../common/payloads";
+import { anything, shape, text } from "../common/validation";
+import * as api from "../generated/api";
+import type { Connection } from "../transport/connection";
+
+export interface RetryOptions {
+  /** The paths of the failed steps or items to record as completed, such as "load" or "each.2". */
+  done?: string | readonly string[];
+  /** The result of a single `done` step. */
+  result?: unknown;
+}
+
+/** A step that a retry would run, if its dependencies and its condition let it. */
+export interface PlannedStep {
+  /** The step's path, such as "load" or "each.2". */
+  path: string;
+  jobId: string;
+  /** Whether the step has completed, so that the retry would repeat finished work. */
+  hasCompleted: boolean;
+}
+
+/** Validates the options of a retry, and checks that the broker supports them. */
+export async function retryRequest(
+  connection: Connection,
+  flowId: string,
+  options: RetryOptions,
+): Promise<Init<api.RetryFlowRequest>> {
+  shape({ done: stepNames, result: anything })(options, "options");
+  const steps = [...new Set([options.done ?? []].flat())];
+  const doneResultJson = options.result === undefined ? "" : toJson(options.result, "options.result");
+  if (steps.length > 1) {
+    await connection.require("retry_plans");
+    return { flowId, doneSteps: steps, doneResultJson };
+  }
+  if (steps.length || doneResultJson) await connection.require("done_steps");
+  return { flowId, doneStep: steps[0] ?? "", doneResultJson };
+}
+
+function stepNames(value: unknown, path: string): void {
+  if (!Array.isArray(value)) {
+    text(value, path);
+    return;
+  }
+  for (const [index, name] of value.entries()) text(name, `${path}[${index}]`);
+}
+
+export async function planRetry(connection: Connection, flow: Init<api.RetryFlowRequest>): Promise<PlannedStep[]> {
+  await connection.require("retry_plans");
+  const { steps } = await connection.call("PlanRetry", { flow });
+  // A graph or a loop is left out if the plan lists the steps inside it.
+  const containers = new Set(steps.map(({ path }) => path.split(".").slice(0, -1).join(".")));
+  return steps
+    .filter(({ done, jobless, path }) => !done && !(jobless && containers.has(path)))
+    .map(({ path, jobId, state }) => ({ path, jobId, hasCompleted: state === api.JobState.COMPLETED }));
+}

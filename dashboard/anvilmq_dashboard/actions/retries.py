@@ -1,0 +1,127 @@
+"""Retries a job, a step or a flow, marks steps as done, and describes each of these before the user confirms it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from anvilmq import errors
+from anvilmq.tooling import lost_files, retry_plans
+from anvilmq_dashboard.presentation import formats
+from anvilmq_dashboard.web.context import Context
+from anvilmq_proto.v1 import flow_service_pb2 as flow_api
+from anvilmq_proto.v1 import job_service_pb2 as job_api
+from anvilmq_proto.v1 import types_pb2 as types
+
+_MAX_CHOICES: Final = 200
+_RETRY_FROM: Final = "retry from"
+
+
+async def send_job_retry(context: Context, request: job_api.RetryJobRequest) -> job_api.RetryJobResponse:
+    await lost_files.check(context.admin, request, retry_from=_RETRY_FROM)
+    return await context.admin.retry_job(request)
+
+
+async def _send_flow_retry(context: Context, request: flow_api.RetryFlowRequest) -> flow_api.RetryFlowResponse:
+    await lost_files.check(context.admin, request, retry_from=_RETRY_FROM)
+    return await context.admin.retry_flow(request)
+
+
+def warnings(later_steps: Sequence[str], others: Sequence[str]) -> str:
+    """Return the sentences to append to the confirmation of a retry."""
+    return formats.later_steps(later_steps) + "".join(f" Warning: {text}." for text in others)
+
+
+async def retry_job(context: Context, job_id: str) -> str:
+    response = await send_job_retry(context, job_api.RetryJobRequest(job_id=job_id))
+    return f"The job will run again.{warnings(response.later_steps, response.warnings)}"
+
+
+async def restart_job(context: Context, job_id: str) -> str:
+    response = await send_job_retry(context, job_api.RetryJobRequest(job_id=job_id, reset_attempts=True, restart=True))
+    return f"The job will run again from its first step.{warnings(response.later_steps, response.warnings)}"
+
+
+async def redrive_job(context: Context, job_id: str) -> str:
+    job = await context.admin.redrive_job(job_api.RedriveJobRequest(job_id=job_id))
+    return f"Sent the job back to {job.queue}.{warnings(job.later_steps, job.warnings)}"
+
+
+async def retry_flow(context: Context, flow_id: str) -> str:
+    response = await _send_flow_retry(context, flow_api.RetryFlowRequest(flow_id=flow_id))
+    return (
+        f"Retried {formats.plural(response.retried_count, 'job')}.{warnings(response.later_steps, response.warnings)}"
+    )
+
+
+async def retry_step(context: Context, job_id: str) -> str:
+    response = await send_job_retry(context, job_api.RetryJobRequest(job_id=job_id))
+    if response.state in (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED):
+        return "The step was reset, but its conditions or inputs still keep it from running."
+    return f"The step and the steps after it will run again.{warnings(response.later_steps, response.warnings)}"
+
+
+async def mark_done(context: Context, flow_id: str, steps: Sequence[str], result_json: str) -> str:
+    request = flow_api.RetryFlowRequest(flow_id=flow_id, done_result_json=result_json)
+    retry_plans.set_done(request, steps)
+    response = await _send_flow_retry(context, request)
+    marked = len(set(steps)) - len(response.already_done_steps)
+    if not marked:
+        return "This was already done, so nothing was retried."
+    subject = "The step was" if marked == 1 else f"{marked:,} steps were"
+    message = f"{subject} marked as done, and the flow continues."
+    if response.other_failed_steps:
+        names = retry_plans.list_names(response.other_failed_steps, response.other_failed_count)
+        message += f" These failed steps run again: {names}."
+    return message + warnings(response.later_steps, response.warnings)
+
+
+async def describe_flow_retry(context: Context) -> str:
+    flow_id = context.param("id")
+    flow = await context.admin.get_flow(flow_api.GetFlowRequest(job_id=flow_id, depth=1))
+    if not flow.root.job.jobless:
+        counts = flow.counts
+        return f"{formats.plural(counts.failed + counts.cancelled, 'failed or cancelled job')} will run again."
+    rule = "The failed steps and every step after them will run again. Other steps keep their results."
+    return rule + await _name_steps(context, flow_api.RetryFlowRequest(flow_id=flow_id))
+
+
+async def describe_step_retry(context: Context) -> str:
+    rule = "This step and every step after it will run again. Their results and approvals will be deleted."
+    return rule + await _name_steps(context, job_api.RetryJobRequest(job_id=context.param("id")))
+
+
+async def _name_steps(context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest) -> str:
+    """Return the sentences that name the steps of a retry, or say why it would be refused."""
+    if retry_plans.FEATURE not in context.info.features:
+        return ""
+    try:
+        plan = await retry_plans.fetch(context.admin, request)
+    except errors.FailedPrecondition as error:
+        return f" At the moment, the retry would be refused: {error.message}."
+    return describe_steps(retry_plans.steps_to_run(plan)) + warnings(plan.later_steps, plan.warnings)
+
+
+def describe_steps(steps: Sequence[flow_api.PlannedStep]) -> str:
+    """Return the sentences that name the steps which will run, and those of them that have completed."""
+    if not steps:
+        return " No step will run."
+    text = f" These steps will run: {retry_plans.list_names([retry_plans.name_of(step) for step in steps])}."
+    if completed := [retry_plans.name_of(step) for step in steps if retry_plans.has_completed(step)]:
+        text += f" These have completed before: {retry_plans.list_names(completed)}."
+    return text
+
+
+async def plan_done(context: Context, step: types.Job) -> tuple[str, list[flow_api.PlannedStep]]:
+    """Describe what runs if only this step is marked as done, and return the other failed steps among those."""
+    if retry_plans.FEATURE not in context.info.features:
+        return "", []
+    # A completed step is repaired by giving it a result, and the plan is the same for every result.
+    request = flow_api.RetryFlowRequest(flow_id=step.flow_id, done_step=step.job_id, done_result_json="null")
+    # Submitting the form shows the reason for a refusal.
+    with suppress(errors.FailedPrecondition):
+        steps = retry_plans.steps_to_run(await retry_plans.fetch(context.admin, request))
+        failed = [other for other in steps if other.state == types.JOB_STATE_FAILED and not other.jobless]
+        return describe_steps(steps), failed[:_MAX_CHOICES]
+    return "", []

@@ -1,0 +1,53 @@
+"""Fetches the plan of a retry, and describes it for the CLI and the dashboard."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from anvilmq_proto.v1 import types_pb2 as types
+from anvilmq_proto.v1.flow_service_pb2 import PlannedStep, PlanRetryRequest, PlanRetryResponse, RetryFlowRequest
+from anvilmq_proto.v1.job_service_pb2 import RetryJobRequest
+
+if TYPE_CHECKING:
+    from anvilmq.admin import Admin
+
+FEATURE: Final = "retry_plans"
+_MAX_NAMES: Final = 20
+
+
+async def fetch(admin: Admin, request: RetryFlowRequest | RetryJobRequest) -> PlanRetryResponse:
+    """Return what a retry would do. Raise the retry's own error, or Unimplemented if the broker has no dry run."""
+    if isinstance(request, RetryFlowRequest):
+        return await admin.plan_retry(PlanRetryRequest(flow=request))
+    return await admin.plan_retry(PlanRetryRequest(job=request))
+
+
+def set_done(request: RetryFlowRequest, steps: Sequence[str]) -> None:
+    """Name the steps to mark as done. A single one uses the field that older brokers also know."""
+    distinct = list(dict.fromkeys(steps))
+    if len(distinct) == 1 and distinct[0]:
+        request.done_step = distinct[0]
+    else:
+        request.done_steps.extend(distinct)
+
+
+def steps_to_run(plan: PlanRetryResponse) -> list[PlannedStep]:
+    """Return the steps that will run, without the graphs and loops that only contain other steps of the plan."""
+    containers = {step.path.rpartition(".")[0] for step in plan.steps}
+    return [step for step in plan.steps if not step.done and not (step.jobless and step.path in containers)]
+
+
+def has_completed(step: PlannedStep) -> bool:
+    return step.state == types.JOB_STATE_COMPLETED
+
+
+def name_of(step: PlannedStep) -> str:
+    return step.path or step.name
+
+
+def list_names(names: Sequence[str], total: int = 0) -> str:
+    """Join the first names, and count the rest. `total` is their number, if `names` is already incomplete."""
+    shown = names[:_MAX_NAMES]
+    hidden = max(total, len(names)) - len(shown)
+    return ", ".join(shown) + (f" and {hidden:,} more" if hidden else "")

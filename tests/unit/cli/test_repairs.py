@@ -1,0 +1,142 @@
+"""Dry runs of retries, several done steps, guarded approvals, and edits of a concurrency limit."""
+
+import re
+
+import pytest
+
+from anvilmq_broker.gateway import features
+
+PAYROLL = """
+name: payroll
+steps:
+- {name: pay, forEach: [ada, bob, cy], job: {queue: mail, name: pay, maxAttempts: 1}}
+- {name: approve, dependsOn: [pay], signal: {}}
+- {name: report, dependsOn: [approve], job: {queue: mail, name: report}}
+"""
+STEP = "[{name: work, job: {queue: mail, name: work}}]"
+
+
+@pytest.fixture
+def flow_id(shell, broker):
+    """Provide a run in which `pay.1` and `pay.2` have failed."""
+    shell.run("flow template apply -", stdin=PAYROLL)
+    flow_id = shell.run("flow run payroll").out.strip()
+    broker.complete(broker.claim())
+    for _ in range(2):
+        broker.fail(broker.claim())
+    return flow_id
+
+
+def apply(shell, name, concurrency, steps=STEP):
+    limit = f"concurrency: {concurrency}, " if concurrency else ""
+    result = shell.run("flow template apply -", stdin=f"{{name: {name}, {limit}steps: {steps}}}")
+    assert result.code == 0, result.err
+    return result
+
+
+def test_several_steps_are_marked_and_repeating_the_command_changes_nothing(shell, broker, flow_id):
+    command = f"flow retry {flow_id} --done pay.1 --done pay.2"
+    assert shell.run(command) == (0, "pay.1, pay.2 marked as done, 4 retried\n", "")
+    before = broker.jobs()
+    assert shell.run(command) == (0, "pay.1, pay.2 already done, 0 retried\n", "")
+    assert broker.jobs() == before
+
+
+def test_other_failed_steps_are_named(shell, flow_id):
+    assert shell.run(f"flow retry {flow_id} --done pay.1").err == "these failed steps run again: pay.2\n"
+
+
+@pytest.mark.parametrize(
+    ("options", "lines"),
+    [
+        ("", ["pay.1 would run", "pay.2 would run"]),
+        ("--done pay.1", ["pay.1 would be marked as done", "pay.2 would run"]),
+        ("--from pay.0", ["pay.0 would run again, although it has completed"]),
+    ],
+)
+def test_dry_run_names_the_steps_and_changes_nothing(shell, broker, flow_id, options, lines):
+    before = broker.jobs()
+    printed = shell.run(f"flow retry {flow_id} --dry-run {options}").out.splitlines()
+    assert sorted(printed) == sorted([*lines, "approve would run", "report would run"])
+    assert broker.jobs() == before
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("--from pay --from report", "--from: was given with different values"),
+        ("--done pay.1 --result 1 --result 2", "--result: was given with different values"),
+        ("--done pay.1 --done pay.2 --result 1", "--result: applies to a single step"),
+    ],
+)
+def test_options_that_would_lose_a_value_are_refused(shell, flow_id, options, message):
+    result = shell.run(f"flow retry {flow_id} {options}")
+    assert result.code == 2
+    assert message in result.err
+
+
+@pytest.mark.parametrize("options", ["--dry-run", "--done pay.1 --done pay.2"])
+def test_older_broker_gets_no_request_that_it_would_misread(shell, broker, flow_id, monkeypatch, options):
+    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"retry_plans"}))
+    before = broker.jobs()
+    assert "needs a newer broker" in shell.run(f"flow retry {flow_id} {options}").err
+    assert broker.jobs() == before
+    assert shell.run(f"flow retry {flow_id} --done pay.1").code == 0
+
+
+@pytest.mark.parametrize(("verb", "verdict"), [("approve", "approved"), ("reject", "rejected")])
+def test_decision_can_be_refused_if_the_step_was_retried_since_it_was_shown(shell, broker, flow_id, verb, verdict):
+    def shown_option():
+        return re.search(r"--if-started-at \d+", shell.run("flow approvals", flow_id).out)[0]
+
+    shell.run(f"flow retry {flow_id} --done pay.1 --done pay.2")
+    outdated = shown_option()
+    broker.advance(1)
+    shell.run(f"flow retry {flow_id} --from pay.0")
+    broker.complete(broker.claim())
+    refused = shell.run(f"flow {verb} {flow_id} {outdated}")
+    assert refused.code == 4
+    assert "has been retried since you read it" in refused.err
+    assert shell.run(f"flow {verb} {flow_id} {shown_option()}").out == f"approve {verdict}\n"
+
+
+@pytest.mark.parametrize("value", ["", "0", "soon", "2026-01-01T00:00:00"])
+def test_start_time_that_would_disable_the_check_is_refused(shell, flow_id, value):
+    assert shell.run(f"flow approve {flow_id} approve --if-started-at", value).code == 2
+
+
+def test_apply_counts_the_runs_outside_a_new_limit_and_the_list_shows_the_waiting_ones(shell):
+    apply(shell, "migrate", None)
+    shell.run("flow run migrate")
+    assert "the concurrency limit does not count 1 unfinished run" in apply(shell, "migrate", "{limit: 1}").err
+    for _ in range(2):
+        shell.run("flow run migrate")
+    states = [line.split()[3] for line in shell.run("flow list").out.splitlines()[1:]]
+    assert states == ["awaiting_slot", "waiting_children", "waiting_children"]
+
+
+def slot_findings(shell):
+    return [check["detail"] for check in shell.run("doctor -o json").json["checks"] if check["check"] == "slots"]
+
+
+def test_doctor_names_a_long_line(shell, monkeypatch):
+    monkeypatch.setattr("anvilmq_cli.admin.slot_lines._LONG_LINE", 2)
+    apply(shell, "migrate", "{limit: 1}")
+    for _ in range(2):
+        shell.run("flow run migrate")
+    assert slot_findings(shell) == []
+    shell.run("flow run migrate")
+    (finding,) = slot_findings(shell)
+    assert finding.startswith("migrate: 2 runs are waiting for a slot")
+
+
+def test_doctor_names_two_runs_that_wait_for_each_other(shell, broker):
+    for own, other in ("ab", "ba"):
+        apply(shell, f"use-{other}", f"{{name: {other}}}")
+        nested = f"{{name: then, dependsOn: [work], template: {{name: use-{other}}}}}"
+        apply(shell, f"hold-{own}", f"{{name: {own}}}", f"[{STEP[1:-1]}, {nested}]")
+    first, second = (shell.run(f"flow run hold-{name}").out.strip() for name in "ab")
+    broker.complete(broker.claim())
+    assert slot_findings(shell) == []
+    broker.complete(broker.claim())
+    assert slot_findings(shell) == [f"the runs {first} and {second} are waiting for each other's slots"]

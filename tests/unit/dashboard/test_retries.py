@@ -1,0 +1,54 @@
+"""The dialogs that retry a flow and mark its steps as done."""
+
+import re
+
+import pytest
+
+from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest, UpsertFlowTemplateRequest
+from tests.support.dashboard_site import text_of
+from tests.support.sample_shop import spec
+
+ONCE = {"max_attempts": 1}
+
+
+@pytest.fixture
+async def flow_id(site):
+    """Provide a run in which `list` has completed, and both items of `pay` have failed."""
+    steps = [
+        {"name": "list", "job": spec("etl")},
+        {"name": "pay", "depends_on": ["list"], "for_each_json": "[1, 2]", "job": spec("etl", policy=ONCE)},
+    ]
+    template = {"name": "payroll", "root": {"graph": {"steps": steps}}, "concurrency": {}}
+    await site.admin.upsert_flow_template(UpsertFlowTemplateRequest(template=template))
+    run = await site.admin.run_flow_template(RunFlowTemplateRequest(template="payroll"))
+    await site.work("etl")
+    await site.work("etl", 2, error="Error: declined")
+    return run.flow_id
+
+
+async def links(site, flow_id, prefix):
+    return re.findall(rf"{prefix}\?id=\w+", (await site.http.get(f"/flows/{flow_id}")).text)
+
+
+async def test_retry_dialogs_name_the_steps_that_will_run_and_those_that_have_completed(site, flow_id):
+    assert "These steps will run: pay.0, pay.1." in text_of(await site.http.post(f"/actions/retry-flow?id={flow_id}"))
+    from_list, *_ = await links(site, flow_id, "/actions/retry-step")
+    text = text_of(await site.http.post(from_list))
+    assert "These steps will run: list, pay.0, pay.1. These have completed before: list." in text
+
+
+async def test_other_failed_steps_can_be_marked_in_the_same_request(site, flow_id):
+    first, _ = await links(site, flow_id, "/edit/done")
+    dialog = await site.http.post(first)
+    assert "Also mark pay.1 as done" in text_of(dialog)
+    (field,) = re.findall(r'name="(also-\w+)"', dialog.text)
+    save = f"{first.replace('/edit/', '/save/')}&flow={flow_id}"
+    assert "2 steps were marked as done" in text_of(await site.http.post(save, data={field: "on"}))
+    assert (await site.job(flow_id)).finished_at_ms
+    assert "already done" in text_of(await site.http.post(save, data={field: "on"}))
+
+
+async def test_list_tells_a_waiting_run_from_a_running_one(site, flow_id):
+    for _ in range(2):
+        await site.admin.run_flow_template(RunFlowTemplateRequest(template="payroll"))
+    assert (await site.read("/flows")).count("Awaiting slot") == 1
