@@ -185,9 +185,12 @@ class Memory:
         # Each stalled job is requeued at the front of its priority class, so the oldest must be processed last.
         expired.sort(key=lambda lease: -lease.number)
         for lease in expired:
-            self.sessions.mark_unresponsive(lease)
-        # A worker stops renewing at the timeout, so the lease can expire first if an outage postponed the timeout.
-        timed_out += [lease for lease in expired if lease.overdue_ms <= lease.expires_ms]
+            if lease.overdue_ms <= lease.expires_ms:
+                # A healthy worker stops renewing at the timeout. The lease can then expire if an outage postponed the
+                # timeout, or while the broker waits for the handler to stop.
+                timed_out.append(lease)
+            else:
+                self.sessions.mark_unresponsive(lease)
         overdue = [] if self.restore_held_at_ms else self._expiries.pop_due(iteration.now_ms, MAX_REAPED)
         reap = Reap(
             stalled=[lease.ref for lease in expired if lease.overdue_ms > lease.expires_ms],

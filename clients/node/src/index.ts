@@ -23,7 +23,7 @@ export {
 } from "./graphs/graph";
 export { chain, type Pipeline, type PipelineJob, parallel } from "./graphs/pipelines";
 export { type Condition, flowOutcome, item, param, type Reference, templateRun } from "./graphs/references";
-export type { PlannedStep, RetryOptions } from "./graphs/retries";
+export type { GraphRetryOptions, PlannedStep } from "./graphs/retries";
 export type { GraphRun } from "./graphs/run";
 export type { TemplateConcurrency, TemplateOptions } from "./graphs/templates";
 export type { JobProgress, RetryOptions } from "./jobs/base";

@@ -3,7 +3,7 @@ import { anything, shape, text } from "../common/validation";
 import * as api from "../generated/api";
 import type { Connection } from "../transport/connection";
 
-export interface RetryOptions {
+export interface GraphRetryOptions {
   /** The paths of the failed steps or items to record as completed, such as "load" or "each.2". */
   done?: string | readonly string[];
   /** The result of a single `done` step. */
@@ -23,7 +23,7 @@ export interface PlannedStep {
 export async function retryRequest(
   connection: Connection,
   flowId: string,
-  options: RetryOptions,
+  options: GraphRetryOptions,
 ): Promise<Init<api.RetryFlowRequest>> {
   shape({ done: stepNames, result: anything })(options, "options");
   const steps = [...new Set([options.done ?? []].flat())];

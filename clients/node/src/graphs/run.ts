@@ -8,7 +8,7 @@ import type { WaitOptions } from "../queries/wait";
 import type { Connection } from "../transport/connection";
 import { type Decision, decide } from "./approvals";
 import { mapShape, type Shape } from "./pipelines";
-import { type PlannedStep, planRetry, type RetryOptions, retryRequest } from "./retries";
+import { type GraphRetryOptions, type PlannedStep, planRetry, retryRequest } from "./retries";
 
 /** A graph that has been added. */
 export class GraphRun<Result = Untyped> {
@@ -72,7 +72,7 @@ export class GraphRun<Result = Untyped> {
    * `done` names one or more failed steps or items to record as completed without running them. If they are all done
    * already, nothing is retried. A single step can have a `result`. Without one, a step that refers to its result fails.
    */
-  async retry(options: RetryOptions = {}): Promise<void> {
+  async retry(options: GraphRetryOptions = {}): Promise<void> {
     const request = await retryRequest(this.#connection, this.id, options);
     const { laterSteps } = await this.#connection.callOnce("RetryFlow", request);
     if (laterSteps.length) {
@@ -83,7 +83,7 @@ export class GraphRun<Result = Untyped> {
   }
 
   /** Resolves to the steps that `retry` would run with these options, or rejects as it would. It changes nothing. */
-  async planRetry(options: RetryOptions = {}): Promise<PlannedStep[]> {
+  async planRetry(options: GraphRetryOptions = {}): Promise<PlannedStep[]> {
     return planRetry(this.#connection, await retryRequest(this.#connection, this.id, options));
   }
 

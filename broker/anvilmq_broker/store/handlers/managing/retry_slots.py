@@ -36,7 +36,7 @@ class Renewal(NamedTuple):
 
 
 class SlotPlan(NamedTuple):
-    """What a retry does about slots.
+    """The changes that a retry makes to slots.
 
     Attributes:
         renewals: The runs whose settings change, by number.
