@@ -82,7 +82,8 @@ def test_medusa_runs_without_edits(tmp_path, broker_url, redis_port, monkeypatch
     modules = (
         f"@medusajs/{name}@2.23.1" for name in ("framework", "link-modules", "event-bus-redis", "workflow-engine-redis")
     )
-    project = applications.migrate(tmp_path, "medusa", *modules)
+    # This is the version that Medusa requires, so the project has a single copy, as a Medusa application does.
+    project = applications.migrate(tmp_path, "medusa", "bullmq@6.7.6", *modules)
     output = run(
         "node",
         "main.js",
