@@ -24,7 +24,7 @@ CLUSTER := PYTHONSAFEPATH= exec $(BIN)/python -m tools.cluster
 TYPED := $(wildcard operator broker dashboard sdk cli common proto tools bench examples)
 # These directories of tests/e2e, and the tests in the two lists below them, have their own targets.
 # `make test` runs every other test.
-SEPARATE_SUITES := celery dashboard dbos disk extras failover go images kubernetes monitoring node openapi postgres release s3 temporal
+SEPARATE_SUITES := celery dashboard dbos disk extras failover go images kubernetes local monitoring node openapi postgres release s3 temporal
 PROCESS_TESTS := $(addprefix tests/e2e/,processes cli fuzz grpc) tests/compatibility/test_suspended_handlers.py
 RELEASED_DATA_TESTS := tests/compatibility/test_data.py
 

@@ -36,6 +36,7 @@ nav:
       - howto/events.md
   - Workflows:
       - howto/pipelines.md
+      - howto/try-a-pipeline.md
       - howto/graphs.md
       - howto/trees.md
       - howto/durable-handlers.md
@@ -89,6 +90,7 @@ nav:
       - reference/limits.md
       - reference/semantics.md
       - reference/bullmq.md
+      - reference/local.md
       - reference/platforms.md
       - reference/glossary.md
   - Contributing:

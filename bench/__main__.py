@@ -42,6 +42,7 @@ _BENCHMARKS = [
     "operator_scale",
     "pools",
     "pipelines",
+    "local_runs",
     "pod_scale",
     "store_cost",
     "job_options",

@@ -6,7 +6,7 @@
 # container targets need at their start.
 E2E_ALONE := e2e-celery e2e-failover
 E2E_HOST := workflows e2e-lowest e2e-extras e2e-behaviour e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-s3 e2e-monitoring e2e-data
-E2E_CONTAINERS := e2e-images e2e-cluster
+E2E_CONTAINERS := e2e-local e2e-images e2e-cluster
 
 list-%:
 	@echo $($*)
@@ -78,6 +78,9 @@ e2e-monitoring: $(STAMP) ## Test the alerts and the Grafana queries on Prometheu
 
 e2e-images: $(STAMP) ## Build, run and push the images (needs a container engine, as e2e-cluster does)
 	@$(BIN)/pytest tests/e2e/images $(ARGS)
+
+e2e-local: $(STAMP) ## Test `anvilmq try` and `anvilmq dev -f` on real containers (needs a container engine, as e2e-cluster does)
+	@$(CLUSTER) with-engine $(PYTEST) tests/e2e/local $(ARGS)
 
 e2e-cluster: $(STAMP) ## Test the operator and chart on kind, with Helm, Kustomize and Argo CD (needs a rootful container engine)
 	@PYTHONSAFEPATH= PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m tests.e2e.kubernetes $(ARGS)
@@ -217,6 +220,12 @@ pipeline-faults: ## Run a pipeline of pods under each fault, and results at thei
 
 run-limits: ## Cancel, time out and delete some of 30 runs that share one slot, and check for overlap, on a kind cluster
 	@$(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/long_run_limits.py $(ARGS)"
+
+local-oracle: ## Compare the examples and 50 generated pods on a kind cluster, Podman and Docker
+	@$(MAKE) e2e-cluster ARGS="-rP tests/e2e/kubernetes/local_runs/long_local_runs.py $(ARGS)"
+
+local-docker: $(STAMP) ## Run e2e-local on your Docker engine, or as root on one from Debian's packages
+	@$(CLUSTER) with-docker $(PYTEST) tests/e2e/local $(ARGS)
 
 argo-migration: ## Run the examples of the guide "Migrate from Argo Workflows" on a kind cluster
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.seaweedfs

@@ -27,6 +27,7 @@ from anvilmq_cli.jobs import add, deduplication, events, load, receipts
 from anvilmq_cli.jobs import commands as jobs
 from anvilmq_cli.jobs import edit as job_edit
 from anvilmq_cli.jobs import signals as job_signal
+from anvilmq_cli.local import dev, try_command
 from anvilmq_cli.output.terminal import Terminal
 from anvilmq_cli.overview import Overview
 from anvilmq_cli.queues import commands as queues
@@ -35,7 +36,7 @@ from anvilmq_cli.queues import removal as queue_removal
 from anvilmq_cli.registration import HELP_OPTION, register, shared_options, with_signature
 from anvilmq_cli.schedules import backfill
 from anvilmq_cli.schedules import commands as schedules
-from anvilmq_cli.workers import celery_worker, dev, outbox, runners
+from anvilmq_cli.workers import celery_worker, outbox, runners
 from anvilmq_cli.workers import commands as workers
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ def main() -> NoReturn:
 
 def reduce_garbage_collection(arguments: Sequence[str]) -> None:
     """Avoid collections during imports and at exit, unless the command is a server or runs the user's application."""
-    if {"dashboard", "dev", "outbox", "worker"}.isdisjoint(arguments):
+    if {"dashboard", "dev", "outbox", "try", "worker"}.isdisjoint(arguments):
         gc.set_threshold(100_000)
         atexit.register(gc.freeze)
 
@@ -90,10 +91,12 @@ def _root_command(only: str | None) -> Any:
     return typer.main.get_command(build_app(only))
 
 
-def build_app(only: str | None = None) -> typer.Typer:
+def build_app(only: str | None = None, *, is_plugin: bool = False) -> typer.Typer:
     """Build the command tree. Building `only` one group shortens the startup."""
     app = _group(_HELP, *_root_parameters())
     app.info.cls = Overview
+    if not is_plugin:  # A kubectl command must not appear to run in the cluster when it does not.
+        register(app, "try", try_command.try_manifests, connects=False)
     register(app, "dev", dev.dev, prints_data=False, connects=False)
     register(app, "dashboard", dashboard.dashboard, prints_data=False)
     register(app, "add", add.add)

@@ -8,12 +8,12 @@ from typer.core import TyperGroup
 
 _SECTIONS: Final = {
     "Everyday commands": ("status", "job", "schedule", "flow", "queue", "add", "dashboard", "doctor"),
-    "Run a broker or workers": ("dev", "worker", "outbox"),
+    "Run a broker or workers": ("try", "dev", "worker", "outbox"),
     "Bring in existing work": ("import", "load"),
     "Control order and duplicates": ("group", "receipt", "dedup"),
     "Operate the broker": ("events", "admin", "version"),
 }
-"""Only the kubectl plugin has `status`."""
+"""Only the kubectl plugin has `status`, and it lacks `try`."""
 
 
 class Overview(TyperGroup):

@@ -29,8 +29,9 @@ from anvilmq._jobs.stubs import Reports
 from anvilmq._producer.client import Client
 from anvilmq._testing.claims import ClaimGate
 from anvilmq._testing.clock import EngineClock
-from anvilmq._testing.handler_waits import HandlerWaits
+from anvilmq._testing.handler_waits import HandlerWaits, waits_for_clock
 from anvilmq._testing.loops import BlockingEnvIo, EnvIo, background_loop
+from anvilmq._testing.manifests import Paths, StubbedManifests
 from anvilmq._transport import Method, Req, Resp, threads
 from anvilmq._transport.clock import Clock, ManualClock
 from anvilmq._transport.loopback import InprocBroker, Loopback
@@ -42,13 +43,14 @@ from anvilmq.context import Job
 from anvilmq.durations import Duration
 from anvilmq.handles import State
 from anvilmq.jobs import JobDef
+from anvilmq.local.stubs import Stub, StubCall, StubRequest
 from anvilmq.tooling import proto_values
 from anvilmq.tooling.paging import all_pages
 from anvilmq.worker import Pool, Worker
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from anvilmq_proto.v1 import types_pb2 as types
 
-__all__ = ["Env", "Reports", "SyncEnv", "env", "env_sync", "fixture", "reports"]
+__all__ = ["Env", "Reports", "Stub", "StubCall", "StubRequest", "SyncEnv", "env", "env_sync", "fixture", "reports"]
 
 START_MS: Final = 1_800_000_000_000
 """2027-01-15 08:00 UTC, for tests that need a fixed `start`."""
@@ -60,36 +62,63 @@ _IDLE_ITERATIONS: Final = 3
 _POLL_S: Final = 0.05
 
 
-def env(app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0, start: datetime | None = None) -> Env:
+def env(
+    app: Anvil | None = None,
+    *,
+    concurrency: int = 8,
+    work: bool = True,
+    seed: int = 0,
+    start: datetime | None = None,
+    manifests: Paths = (),
+) -> Env:
     """Create a test environment with an in-memory broker and a worker.
 
     Args:
-        app: The app to connect to the test broker.
-        concurrency: The number of jobs that the worker runs at once, across all of the app's queues.
+        app: The app to connect to the test broker. Without one, use `Env.app`.
+        concurrency: The number of jobs that the worker runs at once, across all of the app's queues. It does not
+            limit the stubs of pods and requests.
         work: Whether to start a worker. If false, jobs stay queued.
         seed: The random seed, which makes jitter reproducible.
         start: The time at which the clock starts, with a time zone. Defaults to the current time, which freezegun or
             time-machine may have set.
+        manifests: Files or directories with FlowTemplates, JobSchedulers, Queues, WorkerPools, Secrets and ConfigMaps.
+            Each of their pods and requests needs a stub, because a test starts no container and sends no request.
+            FlowRuns are not started.
 
     Returns:
         An async context manager. The app's previous connection is restored on exit.
+
+    Raises:
+        ValueError: A manifest is invalid.
     """
-    return Env(app, concurrency=concurrency, work=work, seed=seed, start=start)
+    return Env(app, concurrency=concurrency, work=work, seed=seed, start=start, manifests=manifests)
 
 
 def env_sync(
-    app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0, start: datetime | None = None
+    app: Anvil | None = None,
+    *,
+    concurrency: int = 8,
+    work: bool = True,
+    seed: int = 0,
+    start: datetime | None = None,
+    manifests: Paths = (),
 ) -> SyncEnv:
     """Create a test environment for a test that is not async. It takes the same arguments as `env`.
 
     Returns:
         A context manager. The app's previous connection is restored on exit.
     """
-    return SyncEnv(Env(app, concurrency=concurrency, work=work, seed=seed, start=start))
+    return SyncEnv(Env(app, concurrency=concurrency, work=work, seed=seed, start=start, manifests=manifests))
 
 
 def fixture(
-    app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0, start: datetime | None = None
+    app: Anvil | None = None,
+    *,
+    concurrency: int = 8,
+    work: bool = True,
+    seed: int = 0,
+    start: datetime | None = None,
+    manifests: Paths = (),
 ) -> object:
     """Create a pytest fixture that gives each test a new `SyncEnv`. It takes the same arguments as `env`.
 
@@ -99,7 +128,7 @@ def fixture(
     import pytest
 
     def environment() -> Iterator[SyncEnv]:
-        with env_sync(app, concurrency=concurrency, work=work, seed=seed, start=start) as started:
+        with env_sync(app, concurrency=concurrency, work=work, seed=seed, start=start, manifests=manifests) as started:
             yield started
 
     return pytest.fixture(environment)
@@ -131,13 +160,26 @@ class Env:
     after one idle second instead of hanging.
     """
 
-    def __init__(self, app: Anvil, *, concurrency: int, work: bool, seed: int, start: datetime | None = None) -> None:
+    def __init__(
+        self,
+        app: Anvil | None,
+        *,
+        concurrency: int,
+        work: bool,
+        seed: int,
+        start: datetime | None = None,
+        manifests: Paths = (),
+    ) -> None:
         if start is not None and (not isinstance(start, datetime) or start.utcoffset() is None):
             raise ValueError(f"start must be a datetime with a time zone, such as datetime.now(UTC), got {start!r}")
         self._start = start
-        self.app = app
+        self.app = Anvil() if app is None else app
+        self._worker_app = self.app
+        self._manifests = StubbedManifests(manifests) if manifests else None
+        self._runs_stubs = work
+        self._stub_worker: Worker | None = None
         self._concurrency = concurrency
-        self._work = work and len(app.registry) > 0
+        self._work = work and len(self.app.registry) > 0
         self._seed = seed
         self._runs: Counter[str] = Counter()
         self._last_run_ms = 0
@@ -172,6 +214,12 @@ class Env:
         # An application that closes its app, as a FastAPI lifespan does, must not then reach a real broker.
         self._client.outlives_app = True
         self._previous_client = self.app.use_client(self._client)
+        try:
+            await self._start_manifests()
+        except ValueError:
+            self.app.use_client(self._previous_client)
+            await self._broker.stop()
+            raise
         if self._work:
             await self._start_worker()
         self._admitting = asyncio.create_task(self._gate.admit_async_jobs(self._is_waiting, self._run_ready_callbacks))
@@ -180,6 +228,8 @@ class Env:
 
     async def __aexit__(self, *exc_info: object) -> None:
         self._runs.clear()
+        if self._manifests is not None:
+            await self._run_ready_callbacks()  # A step that is about to start may lack a stub.
         self._admitting.cancel()
         await asyncio.wait([self._admitting])
         await asyncio.gather(*self._crashes)
@@ -188,6 +238,7 @@ class Env:
         finally:
             self.app.use_client(self._previous_client)
             await self._broker.stop()
+        self._raise_mistake()
 
     @property
     def now(self) -> datetime:
@@ -222,6 +273,48 @@ class Env:
         self._runs.clear()
         async with self._running_jobs():
             await self._wait_idle(HandlerWaits())
+
+    def stub(
+        self,
+        step: str,
+        function: Callable[[StubCall], object] | None = None,
+        *,
+        result: object = None,
+        error: str | None = None,
+        exit_code: int = 1,
+        duration: Duration = "0s",
+    ) -> Stub:
+        """Replace the pod, the request or the handler of a step in the manifests.
+
+        A step that has neither a stub nor a handler in the app makes `advance`, a wait for a result, or the end of the
+        test raise RuntimeError. A name takes precedence over a pattern, and otherwise the latest stub applies.
+
+        Args:
+            step: A step's path, such as "load", "load.0" for one item, or "build.push" inside a nested template. It
+                can also be a pattern such as "*", or the name of a scheduler or a job.
+            function: Returns the result for a call, and can be async. An exception fails the attempt, except that an
+                AssertionError fails the test.
+            result: The step's result. It passes through the limits of the step's `resultFrom`.
+            error: Fail each attempt with this message.
+            exit_code: The exit code of a pod that fails.
+            duration: The simulated time that each attempt takes.
+
+        Returns:
+            The stub, which records its calls.
+
+        Raises:
+            ValueError: No step matches, or several of `function`, `result` and `error` are set.
+        """
+        if [function, result, error].count(None) < 2:
+            raise ValueError("set only one of function, result and error")
+        if not 1 <= exit_code <= 255:
+            raise ValueError(f"exit_code must be from 1 to 255, got {exit_code}")
+        if self._manifests is None:
+            raise ValueError("only the steps of manifests can be stubbed; pass manifests= to the environment")
+        duration_s = durations.parse_s(duration)
+        stub = Stub(step, result=result, error=error, exit_code=exit_code, duration_s=duration_s, function=function)
+        self._manifests.add_stub(stub)
+        return stub
 
     def crash_worker(self, *, on: JobDef[Any, Any], at: Literal["start", "end"] = "start") -> None:
         """Crash the worker during a job's next attempt and start a replacement.
@@ -292,12 +385,28 @@ class Env:
     def _now_ms(self) -> int:
         return round(self._clock.monotonic() * 1_000)
 
+    async def _start_manifests(self) -> None:
+        if self._manifests is None:
+            return
+        await self._manifests.apply(Admin(self._loopback))
+        self._manifests.runner_app.use_client(self._client)
+        self._worker_app = self._manifests.route(self.app, self._clock)
+        if self._runs_stubs:
+            self._stub_worker = await self._manifests.start_worker(observer=self)
+
+    def _raise_mistake(self) -> None:
+        if self._manifests is not None:
+            self._manifests.raise_mistake()
+
+    def _runtimes(self) -> list[WorkerRuntime]:
+        return [worker.runtime for worker in (self._worker, self._stub_worker) if worker and worker.runtime]
+
     async def _start_worker(self) -> None:
         # `_unfinished` assumes that every leased job has a slot, so disable prefetching.
         self._worker = _InProcessWorker(
             self._io,
             self._gate,
-            self.app,
+            self._worker_app,
             queues=[job.queue for job in self.app.registry],
             concurrency=self._concurrency,
             pools=[Pool(self._gate.queues, self._concurrency)] if self._gate.queues else (),
@@ -315,6 +424,7 @@ class Env:
         finally:
             if self._gate.queues:
                 await self._run_ready_callbacks()  # The broker must see the closed gate before the test's next add.
+            self._raise_mistake()
 
     async def _is_waiting(self, job: JobDef[Any, Any]) -> bool:
         filter_ = wire.JobFilter(queue=job.queue, name=job.name, states=[types.JOB_STATE_WAITING])
@@ -362,25 +472,25 @@ class Env:
 
     def _progress_marker(self) -> object:
         """Return a value that changes when the test makes progress, or None while a handler is running."""
-        runtime = None if self._worker is None else self._worker.runtime
-        if runtime is not None and any(runtime.dispatcher.running()):
-            return None
+        for runtime in self._runtimes():
+            if not all(map(waits_for_clock, runtime.dispatcher.running())):
+                return None
         return self._clock.now_ms(), self._runs.total()
 
     def _flush_settlements(self) -> None:
         """Send finished jobs' outcomes now, instead of waiting for a handler's thread to request it."""
-        if self._worker is not None and self._worker.runtime is not None:
-            self._worker.runtime.session.schedule_flush()
+        for runtime in self._runtimes():
+            runtime.session.schedule_flush()
         self._ended.set()
 
     def _unfinished(self) -> set[Attempt]:
         """Return the attempts that are running or whose results have yet to reach the session."""
-        runtime = None if self._worker is None else self._worker.runtime
-        if runtime is None:
-            return set()
-        # A job frees its concurrency slot before its outcome is queued, so check the leases too.
-        unsettled = (lease.owner for lease in runtime.session.leases.held() if not lease.settling)
-        return {*runtime.dispatcher.running(), *unsettled}
+        attempts: set[Attempt] = set()
+        for runtime in self._runtimes():
+            attempts.update(runtime.dispatcher.running())
+            # A job frees its concurrency slot before its outcome is queued, so check the leases too.
+            attempts.update(lease.owner for lease in runtime.session.leases.held() if not lease.settling)
+        return attempts
 
     def _crash(self) -> None:
         crash = self._loop.create_task(self._crash_now())
@@ -394,8 +504,8 @@ class Env:
             await self._start_worker()
 
     async def _shut_down(self) -> None:
-        if self._worker is not None:
-            await self._worker.stop(grace="0")
+        for worker in filter(None, (self._worker, self._stub_worker)):
+            await worker.stop(grace="0")
         await self._client.close()
 
     async def _drive(self, work: Any) -> None:
@@ -447,6 +557,19 @@ class SyncEnv:
     def run_until_idle(self) -> None:
         """Run jobs until nothing more can happen without advancing the clock. See `Env.run_until_idle`."""
         self._run(self._env.run_until_idle)
+
+    def stub(
+        self,
+        step: str,
+        function: Callable[[StubCall], object] | None = None,
+        *,
+        result: object = None,
+        error: str | None = None,
+        exit_code: int = 1,
+        duration: Duration = "0s",
+    ) -> Stub:
+        """Replace the pod, the request or the handler of a step in the manifests. See `Env.stub`."""
+        return self._env.stub(step, function, result=result, error=error, exit_code=exit_code, duration=duration)
 
     def crash_worker(self, *, on: JobDef[Any, Any], at: Literal["start", "end"] = "start") -> None:
         """Crash the worker during a job's next attempt. See `Env.crash_worker`."""

@@ -58,6 +58,7 @@ def requirements():
         "e2e-s3": [from_conda("weed")],
         "e2e-monitoring": [unpacked_from_debian("prometheus"), from_conda("helm")],
         "e2e-images": [engine, unpacked_from_debian("docker-registry")],
+        "e2e-local": [engine],
         "e2e-cluster": [engine, ("micromamba", has_conda)],
     }
 

@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 
-from tools.cluster import demo, docker, images, lifecycle, settings
+from tools.cluster import demo, docker, images, laptop, lifecycle, settings
 from tools.cluster.commands import CommandError
 
 
@@ -28,8 +28,10 @@ def main() -> None:
         case "run":
             with lifecycle.connected():
                 os.execvpe(options.program, [options.program, *options.args], settings.environment())  # noqa: S606
-        case "with-docker":
-            with docker.engine() as environment:
+        case "with-docker" | "with-engine":
+            laptop.install_busybox()
+            with docker.engine() if options.command == "with-docker" else laptop.engine() as environment:
+                laptop.provide_busybox(environment["CLUSTER_ENGINE"], environment)
                 sys.exit(subprocess.call([options.program, *options.args], env=environment))
         case "images":
             _build_images(options)
@@ -54,6 +56,7 @@ def _parser() -> argparse.ArgumentParser:
     for name, description in (
         ("run", "run a program, such as kubectl or helm, with access to the cluster"),
         ("with-docker", "run a program with your Docker engine, or with a private one if you have none"),
+        ("with-engine", "run a program with the cluster's container engine, but without a cluster"),
     ):
         run = commands.add_parser(name, help=description)
         run.add_argument("program")

@@ -1,4 +1,4 @@
-"""A complete broker that runs on the caller's event loop without sockets, for tests.
+"""A complete broker that runs on the caller's event loop without sockets, for tests and local runs.
 
 Requests are serialized and pass through the same gateway code as gRPC requests.
 """
@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from typing import Final
 
+import structlog
 from google.protobuf.message import Message
 from google.rpc import status_pb2
 
@@ -28,7 +30,7 @@ from anvilmq_broker.gateway.streams.wire import Broken
 from anvilmq_broker.gateway.telemetry import Telemetry
 from anvilmq_broker.store.memory import MemoryStore
 
-__all__ = ["Failure", "Inproc", "in_memory"]
+__all__ = ["Failure", "Inproc", "in_memory", "in_real_time"]
 
 DEADLINE_EXCEEDED: Final = 4
 PING_EVERY_MS: Final = 10_000
@@ -130,6 +132,13 @@ def in_memory(
     """
     engine = InprocEngine(MemoryStore(rng=SystemRandomSource(draw)), clock, held=True)
     return Inproc(engine, clock=clock, timers=timers, ping_every_ms=MANUAL_CLOCK_PING_EVERY_MS), engine
+
+
+def in_real_time() -> Inproc:
+    """Create an in-memory broker on the system's clock. It logs only problems, unless structlog has been configured."""
+    if not structlog.is_configured():
+        structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING))
+    return Inproc(InprocEngine(MemoryStore(rng=SystemRandomSource(os.urandom)), SystemClock()))
 
 
 class _Channel:

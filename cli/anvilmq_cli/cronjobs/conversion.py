@@ -9,8 +9,8 @@ import msgspec
 
 from anvilmq.manifests import inline
 from anvilmq.manifests.specs import ManifestError
+from anvilmq.manifests.validation import API_VERSION
 from anvilmq_cli.cronjobs.cronjob_files import FailureRule, Metadata, Source
-from anvilmq_cli.input.validation import API_VERSION
 
 Manifest = dict[str, Any]
 

@@ -11,9 +11,10 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import Meta, inspect
 
+from anvilmq.manifests import validation
 from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli.exits import UsageError
-from anvilmq_cli.input import documents, files, validation
+from anvilmq_cli.input import documents, files
 from anvilmq_cli.output.terminal import Terminal
 
 _NAME: Final = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")

@@ -9,9 +9,10 @@ from typing import Any, Final
 
 import msgspec
 
+from anvilmq.manifests import validation
 from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli.exits import UsageError
-from anvilmq_cli.input import documents, validation
+from anvilmq_cli.input import documents
 
 _VARIABLES: Final = ("VALUES", "VALUES_FILES", "RELEASE_NAME", "EXCLUDE", "HISTORY", "TIME_ZONE")
 _PARAMETERS: Final = {"source": "string", "exclude": "array", "history": "string", "timeZone": "string"}

@@ -1,17 +1,13 @@
 """Validates flow and flow template documents and converts them to protobuf messages."""
 
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
-from anvilmq.manifests import convert, foreign_references, inline, pitfalls, workspaces
+from anvilmq.manifests import convert, foreign_references, inline, pitfalls, pod_checks, validation, workspaces
 from anvilmq.manifests.specs import PARAMETER, ManifestError, TemplateSpec
-from anvilmq_cli.input import validation
 from anvilmq_proto.v1.flow_template_service_pb2 import UPDATE_POLICY_NEW_RUNS, FlowTemplate
 from anvilmq_proto.v1.types_pb2 import FlowNode
-
-# Protobuf cannot parse messages nested 100 deep. The broker enforces its own, lower limit.
-_MAX_ENCODABLE_DEPTH: Final = 90
 
 
 class _BareSpec(TemplateSpec, frozen=True, kw_only=True):
@@ -48,7 +44,8 @@ def warnings(document: Any) -> list[str]:
         return list(foreign_references.warnings(document))
     spec = validation.without_empty_fields(document.get("spec", document), _BareSpec)
     prefix = "spec." if "spec" in document else ""
-    return [prefix + warning for warning in pitfalls.of_template(spec)]
+    mistakes = [*pod_checks.problems("FlowTemplate", spec), *pitfalls.of_template(spec)]
+    return [prefix + mistake for mistake in dict.fromkeys(mistakes)]
 
 
 def outline(document: Any) -> workspaces.Outline:
@@ -79,15 +76,7 @@ def _parse(document: Any) -> FlowTemplate:
 
 
 def _build(name: str, spec: TemplateSpec) -> FlowTemplate:
-    depths: dict[str | None, int] = {}
-    for index, node in enumerate(spec.nodes):
-        validation.check_job(node.job, f"nodes[{index}].job")
-        depths[node.name] = depths.get(node.parent, 0) + 1
-        if depths[node.name] > _MAX_ENCODABLE_DEPTH:
-            raise ManifestError(f"nodes[{index}]: is nested too deeply; use fewer levels")
-    for field, step in spec.steps_by_field.items():
-        if step.job is not None:
-            validation.check_job(step.job, f"{field}.job")
+    validation.check_template(spec)
     template = convert.template(name, spec, msgspec.json.encode)
     if template.root.on_failure:
         raise ManifestError("nodes[0].onFailure: cannot be set on the root, which has no parent")

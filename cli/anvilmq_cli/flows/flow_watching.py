@@ -49,13 +49,14 @@ def print_tree(cli: Cli, flow: GetFlowResponse, *, fold: bool = True, as_steps: 
         cli.printer.message(flow)
         return
     max_width = shutil.get_terminal_size().columns if cli.terminal.out_is_tty else None
-    for line in _lines(flow, cli.now_ms(), fold=fold, as_steps=as_steps):
+    for line in lines(flow, cli.now_ms(), fold=fold, as_steps=as_steps):
         cli.terminal.out(line if max_width is None else tables.truncate(escape_controls(line), max_width))
     if not flow_steps.is_graph(flow.root):
         cli.terminal.out(progress_line(flow))
 
 
-def _lines(flow: GetFlowResponse, now_ms: int, *, fold: bool = True, as_steps: bool = False) -> list[str]:
+def lines(flow: GetFlowResponse, now_ms: int, *, fold: bool = True, as_steps: bool = False) -> list[str]:
+    """Draw a flow as a table of steps, or as a tree."""
     draw = graph_views.lines if as_steps or flow_steps.is_graph(flow.root) else tree_views.lines
     return draw(flow.root, now_ms, fold=fold)
 
@@ -99,7 +100,7 @@ class _LiveProgress:
         if self._live is not None:
             from rich.text import Text
 
-            drawn = [*_lines(flow, self._cli.now_ms()), progress_line(flow)]
+            drawn = [*lines(flow, self._cli.now_ms()), progress_line(flow)]
             self._live.update(Text(escape_controls("\n".join(drawn)), no_wrap=True, overflow="ellipsis"), refresh=True)
         elif self._cli.clock.monotonic() - self._reported_at >= REPORT_INTERVAL_S:
             self._reported_at = self._cli.clock.monotonic()

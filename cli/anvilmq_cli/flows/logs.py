@@ -12,7 +12,7 @@ from anvilmq_cli.input.options import option
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
     from anvilmq_cli.calls.waiting import LogReader
-    from anvilmq_proto.v1.types_pb2 import Job
+    from anvilmq_proto.v1.types_pb2 import Job, JobLogLine
 
 
 async def logs(
@@ -31,7 +31,7 @@ async def logs(
 
     async with cli.admin() as admin:
         root = (await admin.get_flow(GetFlowRequest(job_id=flow_id, from_root=True, depth=1))).root.job
-        printer = _LogPrinter(cli, admin, root.job_id, only_failed=failed)
+        printer = LogPrinter(cli, admin, root.job_id, only_failed=failed)
         await printer.print_new_lines()
         if follow:
             await create_waiter(cli, admin).wait(root.job_id, printer.print_new_lines)
@@ -39,10 +39,10 @@ async def logs(
         cli.terminal.note(f"flow {root.job_id} has no {'failed steps' if failed else 'log lines'}")
 
 
-class _LogPrinter:
+class LogPrinter:
     """Prints each line of a flow's logs once. A finished job is not read again unless it is retried."""
 
-    def __init__(self, cli: Cli, admin: Admin, flow_id: str, *, only_failed: bool) -> None:
+    def __init__(self, cli: Cli, admin: Admin, flow_id: str, *, only_failed: bool = False) -> None:
         self._cli = cli
         self._admin = admin
         self._flow_id = flow_id
@@ -70,11 +70,21 @@ class _LogPrinter:
             jobs = [job for job in jobs if job.starts or job.job_id == self._flow_id]
         for job in sorted(jobs, key=lambda job: job.started_at_ms):
             if (job.job_id, job.finished_at_ms) not in self._finished:
-                await self._print(job, paths.get(job.job_id, job.name))
+                await self.print_job(job, paths.get(job.job_id, job.name))
 
-    async def _print(self, job: Job, path: str) -> None:
-        from anvilmq import errors
+    def print_line(self, job: Job, path: str, line: JobLogLine) -> None:
+        """Print one line of a step's log."""
         from anvilmq_cli.calls.results import log_text
+
+        cli = self._cli
+        if cli.printer.format.is_table:
+            cli.terminal.out(f"{path} {log_text(line)}")
+        else:
+            cli.printer.value({"step": path, "jobId": job.job_id, **cli.printer.as_json(line)})
+
+    async def print_job(self, job: Job, path: str) -> None:
+        """Print the new lines of one job's log."""
+        from anvilmq import errors
         from anvilmq_cli.calls.waiting import LogReader
         from anvilmq_cli.output import job_views
 
@@ -84,10 +94,7 @@ class _LogPrinter:
         except errors.JobNotFound:
             return  # Retention or a retry has just deleted it.
         for line in lines:
-            if cli.printer.format.is_table:
-                cli.terminal.out(f"{path} {log_text(line)}")
-            else:
-                cli.printer.value({"step": path, "jobId": job.job_id, **cli.printer.as_json(line)})
+            self.print_line(job, path, line)
         cli.terminal.flush()
         if self._only_failed:
             cli.terminal.note(f"{path} failed (job {job.job_id}): {job.finish_message or job_views.last_error(job)}")

@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import json
-import re
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
-from anvilmq.manifests import field_paths
+from anvilmq.manifests import field_paths, parsing, validation, yaml_loader
 from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli.exits import UsageError
-from anvilmq_cli.input import files, validation, yaml_loader
+from anvilmq_cli.input import files
 from anvilmq_cli.output.terminal import Terminal
 
 T = TypeVar("T")
 _KINDS: Final = ("Broker", "FlowRun", "FlowTemplate", "JobScheduler", "Queue", "WorkerPool")
-_OBJECT_START: Final = re.compile(r"\s*(?=\{)")
 
 
 class Entry(msgspec.Struct, Generic[T], frozen=True):
@@ -47,9 +43,8 @@ def read(paths: Iterable[str], terminal: Terminal, convert: Callable[[Any], T]) 
         documents = parse(data, source)
         if not documents:
             raise UsageError("", f"{source} contains no definitions")
-        if any(map(_kind, documents)) and (lines := yaml_loader.lines_with_booleans(data)):
-            listed = f"line{'s' * (len(lines) > 1)} {', '.join(map(str, lines))}"
-            terminal.error(f"warning: {source}: {listed}: kubectl reads y and n as booleans; put them in quotes")
+        if any(map(_kind, documents)):
+            warn_of_booleans(yaml_loader.lines_with_booleans(data), source, terminal)
         for position, document in enumerate(documents, start=1):
             name = _name(document)
             where = f"{source}{f' ({position})' if len(documents) > 1 else ''}{f': {name}' if name else ''}"
@@ -61,9 +56,19 @@ def read(paths: Iterable[str], terminal: Terminal, convert: Callable[[Any], T]) 
     return entries
 
 
+def warn_of_booleans(lines: list[int], source: str, terminal: Terminal) -> None:
+    """Warn of the lines of a manifest that kubectl reads differently."""
+    if lines:
+        listed = f"line{'s' * (len(lines) > 1)} {', '.join(map(str, lines))}"
+        terminal.error(f"warning: {source}: {listed}: kubectl reads y and n as booleans; put them in quotes")
+
+
 def parse(data: bytes, source: str, duplicates: list[str] | None = None) -> list[Any]:
     """Return the documents in a file, with lists expanded and empty documents omitted. Raises UsageError if invalid."""
-    return list(_flatten(_parse(data, source, duplicates)))
+    try:
+        return parsing.parse(data, source, duplicates)
+    except ManifestError as error:
+        raise UsageError("", str(error)) from None
 
 
 def reject_duplicates(entries: list[Entry[T]], kind: str, name_of: Callable[[T], str]) -> list[Entry[T]]:
@@ -100,49 +105,3 @@ def _name(document: Any) -> str:
         case {"name": str(name)} | {"metadata": {"name": str(name)}}:
             return name
     return ""
-
-
-def _flatten(document: Any) -> Iterator[Any]:
-    if isinstance(document, list):
-        for element in document:
-            yield from _flatten(element)
-    elif isinstance(document, dict) and isinstance(document.get("items"), list):
-        yield from document["items"]
-    elif document is not None:
-        yield document
-
-
-def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any:
-    def check_keys(pairs: list[tuple[str, Any]]) -> None:
-        for key, count in Counter(key for key, _ in pairs).items():
-            if count > 1:
-                raise UsageError("", f"{source}: duplicate key {key!r}; remove one of them")
-
-    encoding = json.detect_encoding(data)
-    try:
-        data = data.decode(encoding).encode()
-    except UnicodeError:
-        raise UsageError("", f"{source} {files.encoding_problem(data) or f'is not valid {encoding}'}") from None
-    try:
-        # msgspec silently keeps the last of two equal keys, so check for them separately.
-        json.loads(data, object_pairs_hook=check_keys)
-        return msgspec.json.decode(data)
-    except (msgspec.DecodeError, ValueError, RecursionError):
-        try:
-            return yaml_loader.load_all(data, duplicates)
-        except ValueError as error:
-            if len(values := _split_json(data.decode())) > 1:
-                return [_parse(value.encode(), source) for value in values]
-            raise UsageError("", f"{source}: {error}") from error
-
-
-def _split_json(text: str) -> list[str]:
-    """Split consecutive JSON objects, such as the output of `jq '.items[]'`. Return [] for any other text."""
-    decoder, values, position = json.JSONDecoder(), list[str](), 0
-    try:
-        while match := _OBJECT_START.match(text, position):
-            _, position = decoder.raw_decode(text, match.end())
-            values.append(text[match.end() : position])
-    except (ValueError, RecursionError):
-        return []
-    return [] if text[position:].strip() else values

@@ -91,7 +91,9 @@ def _read(flag: str, text: str, terminal: Terminal) -> tuple[str, bytes]:
 
 
 def _check_json(flag: str, data: bytes, source: str, remedy: str) -> None:
-    if wrong_encoding := files.encoding_problem(data):
+    from anvilmq.manifests import parsing
+
+    if wrong_encoding := parsing.encoding_problem(data):
         raise UsageError(flag, f"{source} {wrong_encoding}")
     try:
         msgspec.json.decode(data)

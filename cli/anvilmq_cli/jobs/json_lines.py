@@ -14,6 +14,7 @@ from typing import IO, Final, NamedTuple
 
 import msgspec
 
+from anvilmq.manifests import parsing
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.input import files
 from anvilmq_cli.output.terminal import Terminal
@@ -72,10 +73,10 @@ class Source:
 
     def _read_array(self) -> list[msgspec.Raw]:
         self._file.seek(0)
-        data = self._file.read(files.MAX_BYTES + 1)
-        if len(data) > files.MAX_BYTES:
+        data = self._file.read(parsing.MAX_BYTES + 1)
+        if len(data) > parsing.MAX_BYTES:
             remedy = "convert it to JSON Lines with jq -c '.[]'"
-            raise UsageError("", f"a JSON array is limited to {files.MAX_BYTES >> 20} MiB; {remedy}")
+            raise UsageError("", f"a JSON array is limited to {parsing.MAX_BYTES >> 20} MiB; {remedy}")
         try:
             return msgspec.json.decode(data.removeprefix(BOM_UTF8), type=list[msgspec.Raw])
         except (msgspec.DecodeError, ValueError, RecursionError) as error:

@@ -71,7 +71,7 @@ def build_command(kubectl: Kubectl, only: str | None = None) -> Any:
         """
         return print_status(cli, kubectl)
 
-    app = build_app(only)
+    app = build_app(only, is_plugin=True)
     register(app, "status", status, prints_data=False, connects=False)
     command = typer.main.get_command(app)
     _add_options(command, [_cluster_option(kubectl, usage, text) for usage, text in _CLUSTER_OPTIONS.items()])

@@ -2,9 +2,8 @@
 
 from typing import Any
 
-from anvilmq.manifests import convert
+from anvilmq.manifests import convert, validation
 from anvilmq.manifests.specs import QueueSpec
-from anvilmq_cli.input import validation
 from anvilmq_proto.v1.queue_service_pb2 import ApplyQueueRequest, Queue
 
 

@@ -4,9 +4,8 @@ from typing import Any
 
 import msgspec
 
-from anvilmq.manifests import convert, pitfalls
+from anvilmq.manifests import convert, pitfalls, pod_checks, validation
 from anvilmq.manifests.specs import ManifestError, SchedulerSpec
-from anvilmq_cli.input import validation
 from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
 
 
@@ -33,41 +32,17 @@ def to_scheduler(document: Any) -> Scheduler:
 
 def warnings(document: Any) -> list[str]:
     """List the likely mistakes in a valid document."""
-    if validation.is_manifest(document):
-        spec = validation.without_empty_fields(document["spec"], SchedulerSpec)
-        return [f"spec.{warning}" for warning in pitfalls.of_scheduler(spec)]
-    if "spec" in document:
+    is_manifest = validation.is_manifest(document)
+    if "spec" in document and not is_manifest:
         return []
-    return pitfalls.of_scheduler(validation.without_empty_fields(document, _BareSpec))
+    spec = validation.without_empty_fields(document.get("spec", document), _BareSpec)
+    mistakes = [*pod_checks.problems("JobScheduler", spec), *pitfalls.of_scheduler(spec)]
+    return [f"spec.{mistake}" if is_manifest else mistake for mistake in mistakes]
 
 
 def _build(name: str, spec: SchedulerSpec) -> Scheduler:
-    _check_timing(spec)
-    if (spec.job_template is None) == (spec.flow is None):
-        raise ManifestError("jobTemplate: set exactly one of jobTemplate and flow")
-    if spec.job_template:
-        validation.check_job(spec.job_template, "jobTemplate")
-    if spec.flow:
-        validation.check_name(spec.flow.template_ref.name, "flow.templateRef.name")
+    validation.check_scheduler(spec)
     scheduler = convert.scheduler(name, spec, msgspec.json.encode)
     if spec.end_time and scheduler.spec.schedule.end_at_ms < scheduler.spec.schedule.start_at_ms:
         raise ManifestError("endTime: must not be earlier than startTime")
     return scheduler
-
-
-def _check_timing(spec: SchedulerSpec) -> None:
-    if (spec.schedule is None) == (spec.every_seconds is None):
-        raise ManifestError('schedule: set exactly one of schedule (such as "0 2 * * *") and everySeconds')
-    if spec.schedule is not None:
-        if "TZ=" in spec.schedule.upper():
-            raise ManifestError("schedule: cannot include a time zone; set timeZone instead")
-        if not spec.schedule.startswith("@") and len(spec.schedule.split()) not in {5, 6}:
-            expected = "5 fields (minute hour day month weekday) or 6 with seconds first"
-            raise ManifestError(f"schedule: expected {expected}, got {spec.schedule!r}")
-        if spec.offset_seconds:
-            raise ManifestError("offsetSeconds: can only be used with everySeconds")
-    if spec.every_seconds is not None:
-        if spec.time_zone not in {"", "Etc/UTC"}:
-            raise ManifestError("timeZone: everySeconds always uses UTC; remove timeZone or use schedule instead")
-        if spec.offset_seconds >= spec.every_seconds:
-            raise ManifestError(f"offsetSeconds: must be less than everySeconds ({spec.every_seconds})")

@@ -1,1 +1,1 @@
-"""Commands that run workers, the outbox relay and the development server."""
+"""Commands that run workers and the outbox relay."""

@@ -107,7 +107,8 @@ def http_command(
     anvilmq worker http --queues hooks http://localhost:8000/tasks
     """
     try:
-        from anvilmq.runner.request import HttpHandler, check_header, check_url
+        from anvilmq.runner.request import HttpHandler
+        from anvilmq.runner.request_parts import check_header, check_url
     except ModuleNotFoundError as error:
         from anvilmq_common.install import missing_dependency
 
@@ -142,7 +143,9 @@ def _read_headers(cli: Cli, texts: list[str]) -> dict[str, str]:
             lines.append(text)
             continue
         data = files.read("--header", text[1:], cli.terminal)
-        if problem := files.encoding_problem(data) or ("" if data.strip() else "is empty; add one header per line"):
+        from anvilmq.manifests import parsing
+
+        if problem := parsing.encoding_problem(data) or ("" if data.strip() else "is empty; add one header per line"):
             raise exits.UsageError("--header", f"{files.display_name(text[1:])} {problem}")
         lines += filter(str.strip, data.decode("utf-8-sig").splitlines())
     parts = [line.partition(":") for line in lines]

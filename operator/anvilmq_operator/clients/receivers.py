@@ -15,7 +15,8 @@ from typing import Any, Final, NamedTuple
 import aiohttp
 from yarl import URL
 
-from anvilmq.runner.request import check_header, proxy_for
+from anvilmq.runner.request import proxy_for
+from anvilmq.runner.request_parts import check_header
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.clock import Clock
 from anvilmq_operator.errors import KubeError

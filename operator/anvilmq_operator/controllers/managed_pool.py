@@ -14,7 +14,7 @@ from anvilmq import errors
 from anvilmq.manifests import inline, pod_references
 from anvilmq.pods import attempt, parts, workspace
 from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
-from anvilmq.runner.request import check_url
+from anvilmq.runner.request_parts import check_url
 from anvilmq_operator import model
 from anvilmq_operator.clients.events import Events
 from anvilmq_operator.clients.kube import Kube

@@ -11,7 +11,8 @@ from anvilmq.context import Job
 from anvilmq.outcomes import HandlerFailed
 from anvilmq.pods.handlers import Http
 from anvilmq.runner import catch_all
-from anvilmq.runner.request import HttpHandler, check_header, check_url
+from anvilmq.runner.request import HttpHandler
+from anvilmq.runner.request_parts import check_header, check_url
 from anvilmq_operator.render import pool
 
 

@@ -286,7 +286,7 @@ async def collect(cluster: Cluster, cleaner: cleanup.Cleaner) -> None:
 async def _has_expired(cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str, owner: Live) -> bool:
     labels, now_ms = owner["labels"], cluster.clock.wall_ms()
     keep, missing_since = labels.get(render.KEEP_FAILED, ""), labels.get(render.MISSING_SINCE, "")
-    cutoff_ms = now_ms - (int(keep) if keep.isdecimal() else 86_400) * 1_000
+    keep_s = int(keep) if keep.isdecimal() else 86_400
     try:
         node = await cleaner.fetch(scope_id)
     except (errors.NotFound, errors.InvalidArgument):
@@ -294,7 +294,7 @@ async def _has_expired(cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str
             return True
         # The broker may have started on the wrong volume, in which case the flow can return.
         if missing_since.isdecimal():
-            return int(missing_since) <= cutoff_ms
+            return int(missing_since) + keep_s * 1_000 <= now_ms
         await cluster.patch_job(owner["name"], {render.MISSING_SINCE: str(now_ms)})
         return False
     except errors.PermissionDenied as error:
@@ -302,7 +302,7 @@ async def _has_expired(cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str
         return False
     if missing_since:
         await cluster.patch_job(owner["name"], {render.MISSING_SINCE: ""})
-    if 0 < node.finished_at_ms <= (now_ms if node.state == types.JOB_STATE_COMPLETED else cutoff_ms):
+    if pod_workspace.has_expired(node, keep_s, now_ms):
         return True
     if (kept := "true" if node.finished_at_ms else "") != labels.get(render.KEPT, ""):
         await cluster.patch_job(owner["name"], {render.KEPT: kept})

@@ -8,6 +8,7 @@ from types import FrameType
 from typing import Any, Final
 
 from anvilmq._jobs.attempts import Attempt, Cause
+from anvilmq._transport.clock import ManualClock
 from anvilmq._worker import logs
 
 _log = logging.getLogger("anvilmq.testing")
@@ -41,15 +42,28 @@ class HandlerWaits:
             )
 
 
-def _depends_on_test(attempt: Attempt) -> bool:
-    """Return whether an async handler is waiting for the test's broker, in a long sleep or for its own asyncio.Event."""
-    if attempt.replay is not None and attempt.replay.is_deciding:
-        return False
+def waits_for_clock(attempt: Attempt) -> bool:
+    """Return whether an attempt sleeps in simulated time, as a stub with a duration does."""
+    return any(frame.f_code is ManualClock.sleep.__code__ for frame in _frames(attempt))
+
+
+def _frames(attempt: Attempt) -> list[FrameType]:
+    """Return the frames of an async handler, down to the coroutine that it is waiting in."""
     frames: list[FrameType] = []
     awaiting: Any = attempt.coroutine
     while (frame := getattr(awaiting, "cr_frame", None)) is not None:
         frames.append(frame)
         awaiting = awaiting.cr_await
+    return frames
+
+
+def _depends_on_test(attempt: Attempt) -> bool:
+    """Return whether an async handler is waiting for the test's broker, in a long sleep or for its own asyncio.Event."""
+    if attempt.replay is not None and attempt.replay.is_deciding:
+        return False
+    if waits_for_clock(attempt):
+        return True
+    frames = _frames(attempt)
     if len(frames) < 2:
         return False
     module, caller = (frame.f_globals.get("__name__", "") for frame in (frames[-1], frames[-2]))

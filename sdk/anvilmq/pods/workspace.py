@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from anvilmq.manifests.inline import WORKSPACE_VOLUME
 from anvilmq.manifests.resources import GROUP, Malformed
+from anvilmq_proto.v1 import types_pb2
 
 SCOPE: Final = f"{GROUP}/workspace"
 """Label with the job ID of the flow or private node, on its claim, the claim's owner, and the Jobs and pods that mount the claim."""
@@ -16,6 +17,13 @@ SHARED: Final = "ReadWriteMany"
 def name(scope_id: str) -> str:
     """Return the name of a claim and of its owner."""
     return f"{WORKSPACE_VOLUME}-{scope_id.lower()}"
+
+
+def has_expired(node: types_pb2.Job, keep_failed_s: int, now_ms: int) -> bool:
+    """Return whether the flow or the private node that a workspace belongs to no longer needs it."""
+    if not node.finished_at_ms:
+        return False
+    return node.state == types_pb2.JOB_STATE_COMPLETED or node.finished_at_ms + keep_failed_s * 1_000 <= now_ms
 
 
 def mount(pod: Mapping[str, Any], scope_id: str, path: str, *, is_shared: bool) -> None:

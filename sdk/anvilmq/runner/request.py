@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import re
 import urllib.request
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from datetime import UTC, datetime, timedelta
@@ -14,10 +13,9 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from anvilmq import errors
-from anvilmq._version import __version__
 from anvilmq.context import Job
 from anvilmq.outcomes import HandlerFailed, Release
-from anvilmq.runner import details
+from anvilmq.runner import request_parts
 from anvilmq.runner.output import ResultBuffer, with_detail
 
 CONNECT_TIMEOUT_S: Final = 30
@@ -28,24 +26,6 @@ MAX_HOLD_S: Final = 600
 METHODS: Final = ("POST", "PUT", "PATCH", "DELETE", "GET")
 _RETRIED: Final = frozenset({408, 425, *range(500, 600)})
 _MAX_HEADER_BYTES: Final = 64 << 10
-_TRACE_HEADERS: Final = ("traceparent", "tracestate")
-_HEADER_NAME: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
-_CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
-
-
-def check_url(url: str) -> None:
-    """Raise ValueError unless this is an HTTP or HTTPS URL."""
-    parts = urlsplit(url)
-    if parts.scheme not in ("http", "https") or not parts.hostname or parts.port == 0:
-        raise ValueError("expected a URL such as http://localhost:8000/tasks")
-
-
-def check_header(name: str, value: str) -> None:
-    """Raise ValueError if the header cannot be sent. The message omits the value, which may be a secret."""
-    if not _HEADER_NAME.fullmatch(name):
-        raise ValueError(f"{name!r} is not a valid header name; use letters, digits and dashes")
-    if _CONTROL.search(value):
-        raise ValueError(f"the value of header {name} contains a line break or control character; remove it")
 
 
 def proxy_for(url: str) -> str | None:
@@ -94,14 +74,12 @@ class HttpHandler:
         """Send the request and return its result. Raises HandlerFailed or Release."""
         body, is_secret = ResultBuffer(), callable(self._url)
         url = self._url if isinstance(self._url, str) else self._url()
-        # Strict servers reject an empty body that claims to be JSON.
-        data = None if self._method == "GET" else payload or (b"{}" if "json" in job.content_type else b"")
         try:
             request = self._connect().request(
                 self._method,
                 url,
-                data=data,
-                headers=self._headers_for(job),
+                data=request_parts.body_for(job, self._method, payload),
+                headers=request_parts.headers_for(job, self._method, self._headers()),
                 allow_redirects=False,
                 proxy=proxy_for(url) if is_secret else self._proxy,
             )
@@ -152,17 +130,6 @@ class HttpHandler:
                 max_field_size=_MAX_HEADER_BYTES,
             )
         return self._session
-
-    def _headers_for(self, job: Job) -> dict[str, str]:
-        headers = {
-            "User-Agent": f"anvilmq/{__version__}",
-            **({} if self._method == "GET" else {"Content-Type": job.content_type}),
-            **{name: value for name, value in job.headers.items() if name in _TRACE_HEADERS and value.isprintable()},
-            **self._headers(),
-            **details.headers(job),
-        }
-        # Names are case-insensitive, so keep only the last spelling of each.
-        return dict({name.lower(): (name, value) for name, value in headers.items()}.values())
 
 
 def _cause(error: Exception) -> str:

@@ -86,9 +86,13 @@ class Shell:
         (self._directory / snippet.title).write_text(snippet.text, encoding="utf-8")
 
     def type(self, command: Command) -> None:
-        """Run a command, and assert that it succeeds with the expected output."""
+        """Run a command, and assert that it succeeds with the expected output.
+
+        The pages also show the stderr of `anvilmq try`, and a run of it that fails.
+        """
+        is_try = command.line.startswith("anvilmq try ")
         result = subprocess.run(
-            ["bash", "-c", command.line],
+            ["bash", "-c", f"{command.line} 2>&1" if is_try else command.line],
             cwd=self._directory,
             env=self._environment,
             capture_output=True,
@@ -97,7 +101,7 @@ class Shell:
             check=False,
         )
         transcript = f"$ {command.line}\n{result.stdout}{result.stderr}"
-        assert result.returncode == 0, transcript
+        assert result.returncode == int(is_try and "  failed" in command.output), transcript
         pattern = ".*".join(re.escape(part) for part in command.output.split("…"))
         assert re.fullmatch(pattern, result.stdout.strip(), re.DOTALL), f"{transcript}\nexpected: {command.output}"
 

@@ -18,7 +18,7 @@ from tests.support.broker_process import BrokerProcess, free_ports
 pytestmark = pytest.mark.timeout(900)
 
 EXTRAS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-COMPANIONS = {"celery": ["sqlalchemy"], "opentelemetry": ["opentelemetry-sdk"]}
+COMPANIONS = {"celery": ["sqlalchemy"], "local": ["pytest"], "opentelemetry": ["opentelemetry-sdk"]}
 """The other packages that an extra's page tells the reader to install."""
 PAGES = {
     "sdk": ("retries.md", "", "## Control"),
@@ -26,6 +26,7 @@ PAGES = {
     "celery": ("migrate-from-celery.md", "", "## Keep your results"),
     "django": ("web-servers.md", "## Django", "### Use Django's tasks"),
     "django-tasks": ("web-servers.md", "## Django", "### Test a Django project"),
+    "local": ("try-a-pipeline.md", "", None),
     "opentelemetry": ("middleware.md", "## OpenTelemetry", "## Sentry"),
     "sentry": ("middleware.md", "## Sentry", None),
     "sqlalchemy": ("outbox.md", "", None),

@@ -11,7 +11,7 @@ from pytest import ExitCode  # noqa: PT013
 
 from tests.e2e.kubernetes import release
 from tests.e2e.kubernetes.argocd import servers
-from tools.cluster import chart, lifecycle
+from tools.cluster import chart, laptop, lifecycle
 from tools.cluster.commands import CommandError, progress
 
 # These tests spend most of their time waiting, so four processes help even on two cores.
@@ -33,6 +33,7 @@ def main(args):
         # Download first, because the cluster's network may have no external route.
         release.build_images(engine)
         servers.install()
+        laptop.install_busybox()
     with lifecycle.running():
         for markers, flags in STAGES.items():
             progress(f"Running the tests that are {markers}")

@@ -10,7 +10,7 @@ import httpx
 
 from tests.e2e.cli.commands import Running
 from tests.e2e.docs import snippets
-from tools.cluster import settings
+from tools.cluster import laptop, lifecycle, settings
 
 PAGE = "docs/tutorial/kubernetes.md"
 PIPELINE_PAGE = "docs/tutorial/pipeline.md"
@@ -30,7 +30,10 @@ def run_page(page, directory, namespace, image, programs=_PROGRAMS):
     kubeconfig = shutil.copy(settings.KUBECONFIG, directory / "kubeconfig")
     variables = directory / "variables.sh"
     variables.write_text(f"PATH={programs}:{settings.PROGRAMS / 'bin'}:$PATH\n")
-    with snippets.Shell(directory, {"KUBECONFIG": str(kubeconfig), "BASH_ENV": str(variables)}, timeout_s=300) as shell:
+    engine = laptop.environment(lifecycle.select_engine())
+    environment = {name: value for name, value in engine.items() if name.startswith("CONTAINERS_")}
+    environment |= {"KUBECONFIG": str(kubeconfig), "BASH_ENV": str(variables), "XDG_STATE_HOME": str(directory)}
+    with snippets.Shell(directory, environment, timeout_s=300) as shell:
         shell.type(snippets.Command(f"kubectl config set-context --current --namespace={namespace}", "…"))
         for snippet in snippets.read(page, "## 2."):
             if snippet.title:

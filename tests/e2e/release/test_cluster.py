@@ -33,7 +33,8 @@ pytestmark = pytest.mark.timeout(1800)
 def tutorial_directory(tmp_path_factory):
     """Install the plugin before the tests enter the cluster's network, which may have no route to PyPI."""
     directory = shutil.copytree(release.DIST, tmp_path_factory.mktemp("tutorial") / "downloads")
-    subprocess.run(["bash", "-ec", "\n".join(INSTALL_PLUGIN)], cwd=directory, check=True)
+    commands = [*INSTALL_PLUGIN, 'pip install "$(ls anvilmq-*.whl)[local]" pytest']  # The second is for pipelines.
+    subprocess.run(["bash", "-ec", "\n".join(commands)], cwd=directory, check=True)
     return directory
 
 

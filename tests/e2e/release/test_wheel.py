@@ -17,9 +17,9 @@ from tools.cluster.commands import run
 PYTHONS = re.findall(r"Python :: (3\.\d+)", "\n".join(release.PROJECT["classifiers"]))
 COMMIT = run("git", "rev-parse", "HEAD").strip()
 SOURCES = {
-    "file": f"{release.WHEEL}[broker,dashboard]",
+    "file": f"{release.WHEEL}[local,dashboard]",
     # Older versions of pip reject a URL without a host.
-    "git": f"anvilmq[broker,dashboard] @ git+file://localhost{settings.ROOT}@{COMMIT}",
+    "git": f"anvilmq[local,dashboard] @ git+file://localhost{settings.ROOT}@{COMMIT}",
 }
 
 
@@ -47,7 +47,7 @@ def test_readme_example_runs(python, source, tmp_path):
         shell.type(Command("python --version && anvilmq --version", f"Python {python}.…\nanvilmq {release.VERSION}"))
         shell.type(Command("python -c 'import anvilmq, anvilmq_dashboard; print(anvilmq.__file__)'", f"{tmp_path}/…"))
         for snippet in snippets.read("README.md"):
-            if snippet.language == "python" and snippet.title:
+            if snippet.language in ("python", "yaml") and snippet.title:
                 shell.write(snippet)
             elif snippet.language == "console" and snippet.title:
                 shell.follow(snippets.with_ports(snippet, grpc, http, api))
@@ -57,3 +57,7 @@ def test_readme_example_runs(python, source, tmp_path):
             elif snippet.language == "console":
                 shell.follow(snippets.with_ports(snippet, grpc, http, api))
         shell.type(Command("anvilmq job list --state=completed --output=json", "…JOB_STATE_COMPLETED…"))
+        shell.type(Command("anvilmq try hello.yaml --stub hello=1 --quiet", "1"))
+        shell.type(
+            Command("""anvilmq try count.yaml --stub 'write={"rows": 1}' --stub check=2 --quiet""", '{"check":2}')
+        )

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq_cli.input import files, yaml_loader
+from anvilmq.manifests import yaml_loader
 from anvilmq_cli.jobs import json_lines
 
 SCHEDULE = "name: a\nschedule: '@daily'\njobTemplate:\n  queue: q\n  name: n\n"
@@ -73,7 +73,7 @@ def test_unusable_payload_is_rejected_before_connecting(shell, data, message):
     "command", ["schedule lint big", "flow add -", "add q n -d @big", "flow run t --params -", "load q big"]
 )
 def test_oversized_input_is_rejected(shell, command):
-    data = b"[" + b" " * files.MAX_BYTES
+    data = b"[" + b" " * yaml_loader.MAX_BYTES
     Path("big").write_bytes(data)
     result = shell.run(command, stdin=data)
     assert result.code == 2

@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from anvilmq import durations
+from anvilmq.manifests import yaml_loader
 from anvilmq.tooling import time_text, yaml_text
 from anvilmq_cli.flows import views
-from anvilmq_cli.input import yaml_loader
 from anvilmq_cli.output import tables
 from anvilmq_cli.output.printer import Format, Printer
 from anvilmq_cli.output.terminal import Terminal, escape_controls

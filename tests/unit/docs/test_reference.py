@@ -10,7 +10,7 @@ from typing import Final
 import anvilmq
 from anvilmq_broker.domain import errors
 from anvilmq_operator.telemetry import Telemetry
-from tools import broker_reference, resource_reference, sdk_reference
+from tools import broker_reference, local_reference, manifest_schemas, resource_reference, sdk_reference
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 CODE_NAMES: Final = {
@@ -57,6 +57,16 @@ def test_settings_and_metrics_pages_are_current() -> None:
 def test_resources_page_is_current() -> None:
     text = resource_reference.PAGE.read_text(encoding="utf-8")
     assert text == resource_reference.page(), "remedy: python tools/resource_reference.py"
+
+
+def test_table_of_local_pod_fields_is_current():
+    text = local_reference.PAGE.read_text(encoding="utf-8")
+    assert text == local_reference.page(), "remedy: python tools/local_reference.py"
+
+
+def test_schemas_of_the_sdk_are_current():
+    text = manifest_schemas.OUTPUT.read_text(encoding="utf-8")
+    assert text == manifest_schemas.generate(), "remedy: python tools/manifest_schemas.py"
 
 
 def test_sdk_page_is_current():

@@ -7,7 +7,7 @@ command prints. Every function here raises ManifestError for invalid input.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import cache
 from typing import Any, Final, TypeVar
 
@@ -17,11 +17,13 @@ from google.protobuf.message import Message
 from msgspec import inspect
 
 from anvilmq._codec import option_values
-from anvilmq.manifests import inline
-from anvilmq.manifests.specs import JobTemplate, ManifestError, When
+from anvilmq.manifests import inline, resources
+from anvilmq.manifests.specs import JobTemplate, ManifestError, SchedulerSpec, TemplateSpec, When
 from anvilmq_proto.v1.types_pb2 import JobSpec
 
-API_VERSION: Final = "anvilmq.io/v1alpha1"
+API_VERSION: Final = resources.API_VERSION
+# Protobuf cannot parse messages nested 100 deep. The broker enforces its own, lower limit.
+_MAX_ENCODABLE_DEPTH: Final = 90
 _WORDING: Final = (
     (r"^Object missing required field `(.*)`", r"missing required field '\1'; add it"),
     (r"^Expected `\w+` >=", "must be at least"),
@@ -60,7 +62,7 @@ def from_manifest(document: dict[str, Any], kind: str, spec_type: type[T], build
         is_cronjob = document.get("kind") == "CronJob"
         remedy = "convert it with `anvilmq import cronjobs`" if is_cronjob else "use kubectl for other resources"
         raise ManifestError(f"expected a {kind} ({API_VERSION}), got {actual}; {remedy}")
-    _reject_unknown(document, ("apiVersion", "kind", "metadata", "spec", "status"))
+    reject_unknown(document, ("apiVersion", "kind", "metadata", "spec", "status"))
     metadata = document.get("metadata")
     name = metadata.get("name") if isinstance(metadata, dict) else None
     if not isinstance(name, str):
@@ -74,7 +76,7 @@ def from_manifest(document: dict[str, Any], kind: str, spec_type: type[T], build
 
 def from_proto_json(document: dict[str, Any], message: M, writable: Collection[str]) -> M:
     """Fill a message from the writable fields of its JSON form, ignoring the fields that the broker sets."""
-    _reject_unknown(document, [field.json_name for field in message.DESCRIPTOR.fields])
+    reject_unknown(document, [field.json_name for field in message.DESCRIPTOR.fields])
     try:
         return json_format.ParseDict({key: document[key] for key in writable if key in document}, message)
     except json_format.ParseError as error:
@@ -119,6 +121,48 @@ def check_job(job: JobTemplate | JobSpec, path: str) -> None:
             raise ManifestError(f"{path}.dataJSON: is not valid JSON: {error}") from error
 
 
+def check_template(spec: TemplateSpec) -> None:
+    """Check the jobs of a template."""
+    depths: dict[str | None, int] = {}
+    for index, node in enumerate(spec.nodes):
+        check_job(node.job, f"nodes[{index}].job")
+        depths[node.name] = depths.get(node.parent, 0) + 1
+        if depths[node.name] > _MAX_ENCODABLE_DEPTH:
+            raise ManifestError(f"nodes[{index}]: is nested too deeply; use fewer levels")
+    for field, step in spec.steps_by_field.items():
+        if step.job is not None:
+            check_job(step.job, f"{field}.job")
+
+
+def check_scheduler(spec: SchedulerSpec) -> None:
+    """Check the timing and the target of a scheduler."""
+    _check_timing(spec)
+    if (spec.job_template is None) == (spec.flow is None):
+        raise ManifestError("jobTemplate: set exactly one of jobTemplate and flow")
+    if spec.job_template:
+        check_job(spec.job_template, "jobTemplate")
+    if spec.flow:
+        check_name(spec.flow.template_ref.name, "flow.templateRef.name")
+
+
+def _check_timing(spec: SchedulerSpec) -> None:
+    if (spec.schedule is None) == (spec.every_seconds is None):
+        raise ManifestError('schedule: set exactly one of schedule (such as "0 2 * * *") and everySeconds')
+    if spec.schedule is not None:
+        if "TZ=" in spec.schedule.upper():
+            raise ManifestError("schedule: cannot include a time zone; set timeZone instead")
+        if not spec.schedule.startswith("@") and len(spec.schedule.split()) not in {5, 6}:
+            expected = "5 fields (minute hour day month weekday) or 6 with seconds first"
+            raise ManifestError(f"schedule: expected {expected}, got {spec.schedule!r}")
+        if spec.offset_seconds:
+            raise ManifestError("offsetSeconds: can only be used with everySeconds")
+    if spec.every_seconds is not None:
+        if spec.time_zone not in {"", "Etc/UTC"}:
+            raise ManifestError("timeZone: everySeconds always uses UTC; remove timeZone or use schedule instead")
+        if spec.offset_seconds >= spec.every_seconds:
+            raise ManifestError(f"offsetSeconds: must be less than everySeconds ({spec.every_seconds})")
+
+
 def _normalize(value: Any, schema: inspect.Type, path: str) -> Any:
     match schema, value:
         case inspect.UnionType(types=(inner, *_)), _:
@@ -129,7 +173,7 @@ def _normalize(value: Any, schema: inspect.Type, path: str) -> Any:
             raise _error_at(path, f"must be one of {', '.join(map(str, choices))}, got {value!r}")
         case inspect.StructType(fields=fields), dict():
             types = {field.encode_name: field.type for field in fields}
-            _reject_unknown(value, types, path)
+            reject_unknown(value, types, path)
             # Null is a real value in free-form fields such as `data` and `default`.
             return {
                 key: _normalize(item, types[key], f"{path}.{key}")
@@ -144,7 +188,8 @@ def _normalize(value: Any, schema: inspect.Type, path: str) -> Any:
     return value
 
 
-def _reject_unknown(document: dict[Any, Any], known: Collection[str], path: str = "") -> None:
+def reject_unknown(document: Mapping[Any, Any], known: Collection[str], path: str = "") -> None:
+    """Check that a document has only known fields."""
     for key in document:
         if key not in known:
             raise UnknownField(f"{f'{path}.{key}'.lstrip('.')}: unknown field; valid fields are {', '.join(known)}")

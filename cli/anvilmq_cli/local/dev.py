@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import importlib.util
-from typing import Annotated
+from typing import Annotated, Unpack
 
 from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input.options import option
+from anvilmq_cli.local.flags import LocalFlags
 from anvilmq_common.platforms import require_posix
 
 
@@ -40,20 +41,37 @@ async def dev(
         ),
     ] = None,
     no_dashboard: Annotated[bool, option("--no-dashboard", "Do not serve the web dashboard.")] = False,
+    file: Annotated[
+        list[str] | None,
+        option("-f --file PATH|-", "Apply a manifest file or directory, and run its pods here. Can be repeated."),
+    ] = None,
+    schedules: Annotated[bool, option("--schedules", "Let the schedules in the manifests fire.")] = False,
+    **flags: Unpack[LocalFlags],
 ) -> int:
     """Run a local broker for development.
 
     The broker listens on 127.0.0.1 without authentication. Press Ctrl-C to stop after running jobs finish. Press it
     again to return those jobs to the queue and stop immediately. With --reload, running jobs get two seconds to finish.
+
+    With --file, pods run as real containers and HTTP requests are really sent, as in `anvilmq try`. Ctrl-C stops the
+    containers at once, and their steps run again after a restart with the same --data. Restart to apply an edit.
     """
     require_posix("`anvilmq dev`")
     if reload and app is None:
         raise exits.UsageError("--reload", "requires --app, such as --app shop.jobs:app")
+    for name, value in {"schedules": schedules, **flags}.items():
+        if value and not file:
+            raise exits.UsageError(f"--{name.replace('_', '-')}", "requires --file, such as --file import.yaml")
     if not all(map(importlib.util.find_spec, ("structlog", "croniter", *(["watchfiles"] if reload else [])))):
         from anvilmq_common.install import install_command
 
         raise exits.CommandExit(exits.FAILED, f"error: the broker is not installed; run: {install_command('broker')}")
-    from anvilmq_cli.workers.dev_processes import DevBroker
+    from anvilmq_cli.local.dev_processes import DevBroker
 
+    manifests = None
+    if file:
+        from anvilmq_cli.local.dev_manifests import DevManifests
+
+        manifests = DevManifests(cli, file, flags, has_app=app is not None, fires_schedules=schedules)
     broker = DevBroker(cli, data=data, app=app, reload=reload, port=port, http_port=http_port)
-    return await broker.run(dashboard=not no_dashboard, dashboard_port=dashboard_port)
+    return await broker.run(dashboard=not no_dashboard, dashboard_port=dashboard_port, manifests=manifests)

@@ -21,6 +21,7 @@ from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
 
 if TYPE_CHECKING:
     from anvilmq_cli.context import Cli
+    from anvilmq_cli.local.dev_manifests import DevManifests
 
 HOST: Final = "127.0.0.1"
 START_TIMEOUT_S: Final = 60.0
@@ -53,18 +54,23 @@ class DevBroker:
         self._signalled = asyncio.Event()
         self._forced = asyncio.Event()
 
-    async def run(self, *, dashboard: bool, dashboard_port: int | None) -> int:
+    async def run(self, *, dashboard: bool, dashboard_port: int | None, manifests: DevManifests | None) -> int:
         """Run until stopped. Return 0 after a signal, or a failure code if a process exited unexpectedly."""
         with self._signal_handlers(), self._data_directory() as directory:
             broker = await self._start_broker(directory)
             try:
                 if not await self._finishes_first(self._until_ready(), broker):
                     return self._exit_code("the broker", broker)
-                async with (
-                    serve_if_possible(self._address, self._cli.terminal.note, dashboard_port)
-                    if dashboard
-                    else contextlib.nullcontext("")
-                ) as dashboard_url:
+                async with contextlib.AsyncExitStack() as stack:
+                    if manifests is not None:
+                        running = manifests.running(
+                            self._address, Path(directory), is_persistent=self._data is not None
+                        )
+                        await stack.enter_async_context(running)
+                    dashboard_url = ""
+                    if dashboard:
+                        serving = serve_if_possible(self._address, self._cli.terminal.note, dashboard_port)
+                        dashboard_url = await stack.enter_async_context(serving)
                     self._print(directory, dashboard_url)
                     return await (self._serve_with_reload(broker) if self._reload else self._serve(broker))
             finally:

@@ -13,10 +13,10 @@ from typing import Any, Final
 
 import yaml
 
-from anvilmq_cli.input.files import MAX_BYTES
-
+MAX_BYTES: Final = 16 << 20
 MAX_VALUES: Final = 1_000_000
 MAX_DEPTH: Final = 200
+_SECRET: Final = re.compile(rb"kind[\"']?: *[\"']?Secret\b")
 _TAG: Final = "tag:yaml.org,2002:"
 _NUMBER: Final = re.compile(
     r"[-+]?(0[xob][0-9a-f_]+|(\.\d[\d_]*|\d[\d_]*(\.[\d_]*)?)(e[-+]?\d+)?|\.inf|\.nan)$", re.IGNORECASE | re.ASCII
@@ -33,6 +33,10 @@ def load_all(data: bytes, duplicates: list[str] | None = None) -> list[Any]:
         _check_limits(data)
         return list(yaml.load_all(data, loader))
     except (yaml.YAMLError, RecursionError) as error:
+        if isinstance(error, yaml.MarkedYAMLError) and error.problem_mark and _SECRET.search(data):
+            # PyYAML's message quotes the line, which may hold a Secret's value.
+            position = f"line {error.problem_mark.line + 1}, column {error.problem_mark.column + 1}"
+            raise ValueError(f"invalid YAML at {position}; check its indentation and its quotes") from None
         detail = " ".join(str(error).replace('in "<byte string>",', "at").split())
         if "scanning an alias" in detail or "undefined alias" in detail:
             detail += '. Put a value that starts with * in quotes, as in "*/5 * * * *"'

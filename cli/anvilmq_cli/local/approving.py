@@ -1,0 +1,80 @@
+"""Decides the approvals of a local run, from the options or by asking."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Sequence
+
+from anvilmq import errors
+from anvilmq.admin import Admin
+from anvilmq.local import stubs
+from anvilmq.local.steps import Step
+from anvilmq_cli.exits import UsageError
+from anvilmq_cli.output.terminal import Terminal
+from anvilmq_proto.v1.flow_service_pb2 import DecideApprovalRequest, ListApprovalsRequest
+
+_POLL_S = 0.1
+
+
+class Approver:
+    """Answers each approval once it is due.
+
+    Raises:
+        UsageError: A pattern matches no approval, or an approval has no answer and nobody can be asked.
+    """
+
+    def __init__(self, terminal: Terminal, steps: Sequence[Step], approved: list[str], rejected: list[str]) -> None:
+        self._terminal = terminal
+        self._approved = approved
+        self._rejected = rejected
+        self._steps = [step for step in steps if step.is_approval]
+        for flag, patterns in (("--approve", approved), ("--reject", rejected)):
+            for pattern in patterns:
+                if not any(stubs.may_match(pattern, step) for step in self._steps):
+                    raise UsageError(flag, f"no approval matches {pattern!r}; {stubs.list_paths(self._steps)}")
+        for step in self._steps:
+            if self._answer_for(step.path) is None and not terminal.stdin.isatty():
+                remedy = f"add --approve {step.path} or --reject {step.path}"
+                raise step.resource.error(
+                    f"{step.field}.signal: stdin is not a terminal, so nobody can decide; {remedy}"
+                )
+
+    def _answer_for(self, path: str) -> bool | None:
+        names = (path, stubs.without_indexes(path))
+        if any(stubs.matches(pattern, *names) for pattern in self._rejected):
+            return False
+        if any(stubs.matches(pattern, *names) for pattern in self._approved):
+            return True
+        return None
+
+    async def run(self, admin: Admin) -> None:
+        """Decide approvals until cancelled."""
+        while self._steps:
+            await asyncio.sleep(_POLL_S)
+            for approval in (await admin.list_approvals(ListApprovalsRequest())).approvals:
+                is_approved = self._answer_for(approval.step)
+                if is_approved is None:
+                    is_approved = await self._ask(approval.step)
+                request = DecideApprovalRequest(job_id=approval.job_id)
+                if is_approved:
+                    request.approve_json = ""
+                else:
+                    request.reject_reason = ""
+                try:
+                    await admin.decide_approval(request)
+                except errors.CallError as error:
+                    self._terminal.note(f"step {approval.step} is no longer waiting: {error.message}")
+
+    async def _ask(self, step: str) -> bool:
+        """Read an answer without blocking the steps that are running."""
+        self._terminal.error(f"Approve step {step}? [y/N]")
+        loop = asyncio.get_running_loop()
+        descriptor = self._terminal.stdin.fileno()
+        is_readable = asyncio.Event()
+        loop.add_reader(descriptor, is_readable.set)
+        try:
+            await is_readable.wait()
+        finally:
+            loop.remove_reader(descriptor)
+        return os.read(descriptor, 1_024).strip().lower() in (b"y", b"yes")

@@ -1,0 +1,140 @@
+"""Applies manifests to the broker of `anvilmq dev`, and runs their pods and requests."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from anvilmq import errors
+from anvilmq.admin import Admin
+from anvilmq.app import Anvil
+from anvilmq.local import applying, routing, steps
+from anvilmq.local.runner import Runner
+from anvilmq.manifests.resources import FLOW_RUN, JOB_SCHEDULER
+from anvilmq_cli import exits
+from anvilmq_cli.connections import Connection, open_admin
+from anvilmq_cli.context import Cli
+from anvilmq_cli.local import plan as plans
+from anvilmq_cli.local import session
+from anvilmq_cli.local.flags import LocalFlags
+from anvilmq_cli.local.reporting import StepPrinter
+from anvilmq_proto.v1.scheduler_service_pb2 import DeleteSchedulerRequest
+
+if TYPE_CHECKING:
+    from anvilmq.local.engine.pods import Node
+
+_SWEEP_S: Final = 5.0
+_STATE_FILE: Final = "manifests.json"
+
+
+class _State(msgspec.Struct):
+    """What earlier starts have done with a data directory.
+
+    Attributes:
+        store_id: Identifies the workspaces of its runs.
+        runs: The FlowRuns that have been started.
+        schedulers: The schedulers that came from manifests.
+    """
+
+    store_id: str = msgspec.field(default_factory=lambda: secrets.token_hex(4))
+    runs: list[str] = []
+    schedulers: list[str] = []
+
+
+class DevManifests:
+    """The checked input of `anvilmq dev -f`. Creating it raises UsageError."""
+
+    def __init__(self, cli: Cli, paths: list[str], flags: LocalFlags, *, has_app: bool, fires_schedules: bool) -> None:
+        self._cli = cli
+        self._fires_schedules = fires_schedules
+        with plans.as_usage_error():
+            bundle = plans.read(paths, cli.terminal)
+            self._plan = plans.build(bundle, steps.everything(bundle), flags)
+        self._stubbed = [step for step in self._plan.worker_steps if self._plan.stubs.covers(step)]
+        if has_app and self._stubbed:
+            problem = (
+                f"step {self._stubbed[0].path} is run by a worker, so the app could take its job instead of the stub"
+            )
+            raise exits.UsageError("--stub", f"{problem}; stub only pods and requests, or remove --app")
+        self._has_app = has_app
+
+    @contextlib.asynccontextmanager
+    async def running(self, address: str, directory: Path, *, is_persistent: bool) -> AsyncIterator[None]:
+        """Apply the manifests, and run their jobs during the block. Raises UsageError or CommandExit."""
+        cli = self._cli
+        plan = self._plan
+        state_path = directory / _STATE_FILE
+        state = _load(state_path)
+        store_id = state.store_id if is_persistent else None
+        async with contextlib.AsyncExitStack() as stack:
+            admin = await stack.enter_async_context(open_admin(Connection(url=address)))
+            node = await stack.enter_async_context(session.open_node(cli, plan, admin, store_id))
+            with plans.as_usage_error():
+                await self._apply(admin, state, state_path)
+            app = await stack.enter_async_context(Anvil(address))
+            runner = Runner(app, plan.bundle, plan.stubs, cli.clock, StepPrinter(cli.terminal, plan), node)
+            handlers = routing.runner_jobs(plan.handlers, self._stubbed, None)
+            await stack.enter_async_context(session.serving(app, runner, handlers))
+            if node is not None:
+                stack.callback(asyncio.create_task(self._remove_workspaces(node)).cancel)
+            self._print_notes()
+            yield
+
+    async def _apply(self, admin: Admin, state: _State, state_path: Path) -> None:
+        bundle = self._plan.bundle
+        await applying.apply_definitions(admin, bundle)
+        schedulers = bundle.of(JOB_SCHEDULER)
+        names = [scheduler.name for scheduler in schedulers]
+        for removed in set(state.schedulers) - set(names):
+            with contextlib.suppress(errors.NotFound):
+                await admin.delete_scheduler(DeleteSchedulerRequest(name=removed))
+        state.schedulers = names
+        _save(state_path, state)
+        for scheduler in schedulers:
+            await applying.apply_scheduler(admin, scheduler, is_suspended=not self._fires_schedules)
+        for run in bundle.of(FLOW_RUN):
+            if run.name not in state.runs:
+                flow_id = await applying.start_run(admin, run, run_key=run.name)
+                state.runs.append(run.name)
+                _save(state_path, state)
+                self._cli.terminal.note(f"started FlowRun {run.name} as flow {flow_id}")
+
+    async def _remove_workspaces(self, node: Node) -> None:
+        from anvilmq.local.engine import connection
+
+        while True:
+            # The next sweep repeats whatever fails.
+            with contextlib.suppress(errors.AnvilError, *connection.ERRORS):
+                await node.workspaces.remove_finished(self._cli.now_ms())
+            await asyncio.sleep(_SWEEP_S)
+
+    def _print_notes(self) -> None:
+        plan = self._plan
+        terminal = self._cli.terminal
+        plans.print_warnings(plan, [*plan.bundle.of(JOB_SCHEDULER), *(step.resource for step in plan.steps)], terminal)
+        if plan.bundle.of(JOB_SCHEDULER) and not self._fires_schedules:
+            terminal.note("schedules are suspended; start one with `anvilmq schedule run NAME`, or add --schedules")
+        queues = {step.target[0] for step in plan.worker_steps if step.target and step not in self._stubbed}
+        if queues and not self._has_app:
+            terminal.error(f"warning: these queues need a worker of your own, or --app: {', '.join(sorted(queues))}")
+
+
+def _load(path: Path) -> _State:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=_State)
+    except FileNotFoundError:
+        return _State()
+    except (OSError, msgspec.DecodeError) as error:
+        raise exits.UsageError("--data", f"{path} cannot be read ({error}); delete it") from None
+
+
+def _save(path: Path, state: _State) -> None:
+    temporary = path.with_suffix(".tmp")
+    temporary.write_bytes(msgspec.json.encode(state))
+    temporary.replace(path)

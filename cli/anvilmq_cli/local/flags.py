@@ -1,0 +1,39 @@
+"""The options with which `anvilmq try` and `anvilmq dev` stand in for a cluster."""
+
+from __future__ import annotations
+
+from typing import Annotated, TypedDict
+
+from anvilmq_cli.input.options import option
+
+
+class LocalFlags(TypedDict):
+    stub: Annotated[
+        list[str] | None,
+        option(
+            "--stub STEP=JSON",
+            "Let a step return this result instead of running. STEP is a path or a pattern, such as load or '*'. "
+            "Can be repeated.",
+        ),
+    ]
+    fail: Annotated[list[str] | None, option("--fail STEP", "Let a step fail instead of running. Can be repeated.")]
+    no_retry: Annotated[bool, option("--no-retry", "Give each step one attempt.")]
+    image: Annotated[
+        list[str] | None,
+        option("--image OLD=NEW", "Use another image. If OLD has no tag, it matches every tag. Can be repeated."),
+    ]
+    volume: Annotated[
+        list[str] | None,
+        option(
+            "--volume NAME=DIR", "Use a directory for the claim or host path in the pod's volume NAME. Can be repeated."
+        ),
+    ]
+    network: Annotated[str | None, option("--network NAME", "Attach the containers to this network of the engine.")]
+    engine: Annotated[
+        str | None,
+        option(
+            "--engine ADDRESS",
+            "Address of the container engine. Defaults to the local engine that `docker` uses, or else to Podman.",
+        ),
+    ]
+    show_pods: Annotated[bool, option("--show-pods", "Print each pod before it runs, without the values of Secrets.")]

@@ -1,0 +1,167 @@
+"""Reads the input of a local run, and checks it together with the options before anything starts."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib.util
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from anvilmq.local import bundle as bundles
+from anvilmq.local import preflight, steps
+from anvilmq.local.bundle import Bundle, Resource
+from anvilmq.local.steps import DefinedHandler, Step, Target
+from anvilmq.local.stubs import Stub, Stubs
+from anvilmq.manifests import pitfalls, pod_checks, yaml_loader
+from anvilmq.manifests.resources import FLOW_TEMPLATE, JOB_SCHEDULER
+from anvilmq.manifests.specs import ManifestError
+from anvilmq_cli import exits
+from anvilmq_cli.input import documents, files, values
+from anvilmq_cli.local.flags import LocalFlags
+from anvilmq_cli.output.terminal import Terminal
+from anvilmq_common.install import install_command
+
+
+class Plan(NamedTuple):
+    """What a local command can run, and how.
+
+    Attributes:
+        steps: The steps that can run.
+        real: The handlers of those steps that run for real in at least some of their jobs.
+    """
+
+    bundle: Bundle
+    steps: Sequence[Step]
+    handlers: dict[Target, DefinedHandler]
+    real: Sequence[DefinedHandler]
+    stubs: Stubs
+    images: dict[str, str]
+    volumes: dict[str, Path]
+    flags: LocalFlags
+
+    @property
+    def needs_engine(self) -> bool:
+        return any(defined.handler.pod is not None for defined in self.real)
+
+    @property
+    def worker_steps(self) -> list[Step]:
+        """The steps whose handler is not in the manifests."""
+        return [step for step in self.steps if step.target and step.target not in self.handlers]
+
+
+@contextlib.contextmanager
+def as_usage_error() -> Iterator[None]:
+    """Report a mistake in a manifest as one in the command."""
+    try:
+        yield
+    except ManifestError as error:
+        raise exits.UsageError("", str(error)) from None
+
+
+def read(paths: Iterable[str], terminal: Terminal) -> Bundle:
+    """Read files, directories and standard input. Raises UsageError or ManifestError."""
+    bundle = Bundle()
+    for path in paths:
+        for name in [path] if path == "-" else map(str, bundles.files_in(Path(path))):
+            data = files.read("", name, terminal)
+            bundle.add(data, files.display_name(name))
+            documents.warn_of_booleans(yaml_loader.lines_with_booleans(data), files.display_name(name), terminal)
+    if bundle.skipped:
+        kinds = ", ".join(f"{count} {kind}" for kind, count in bundle.skipped.items())
+        terminal.note(f"skipped the resources that a local run does not use: {kinds}")
+    return bundle
+
+
+def build(bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags) -> Plan:
+    """Check that each step's pod or request can run or has a stub. Raises UsageError or ManifestError."""
+    if flags["no_retry"]:
+        for job in bundle.jobs():
+            job["maxAttempts"] = 1
+    handlers = steps.handlers(bundle)
+    stubs = _stubs(flags, runnable)
+    used = {step.target: handlers[step.target] for step in runnable if step.target in handlers}
+    real = {step.target: used[step.target] for step in runnable if step.target in used and not stubs.covers(step)}
+    volumes = _volumes(flags, used.values())
+    for defined in used.values():
+        preflight.check_renders(defined)
+    for defined in real.values():
+        preflight.check_runs(defined, bundle, volumes)
+    plan = Plan(bundle, runnable, handlers, list(real.values()), stubs, _images(flags, used.values()), volumes, flags)
+    if plan.needs_engine:
+        require_package("docker")
+    if any(defined.handler.http is not None for defined in plan.real):
+        require_package("aiohttp")
+    return plan
+
+
+def require_package(name: str) -> None:
+    """Raise CommandExit if a package of the extra for local runs is missing."""
+    if importlib.util.find_spec(name) is None:
+        raise exits.CommandExit(exits.FAILED, f"error: {name} is not installed; run: {install_command('local')}")
+
+
+def print_warnings(plan: Plan, resources: Iterable[Resource], terminal: Terminal) -> None:
+    """Print the warnings that the resources' status would have, and say how the pods differ from a cluster's."""
+    checks = {FLOW_TEMPLATE: pitfalls.of_template, JOB_SCHEDULER: pitfalls.of_scheduler}
+    for resource in {(one.kind, one.name): one for one in resources if one.kind in checks}.values():
+        for warning in checks[resource.kind](resource.spec):
+            terminal.error(f"warning: {resource.error(f'spec.{warning}')}")
+    ignored = preflight.ignored_fields(plan.real)
+    if ignored:
+        terminal.note(f"ignoring the fields that only a cluster applies: {', '.join(ignored)}")
+    if {"serviceAccountName", "serviceAccount"} & set(ignored):
+        terminal.error("warning: a local pod has no service account token, so it cannot call Kubernetes or a cloud")
+
+
+def _stubs(flags: LocalFlags, runnable: Sequence[Step]) -> Stubs:
+    listed = []
+    for pattern, text in values.pairs("--stub", flags["stub"]).items():
+        try:
+            result = msgspec.json.decode(text, type=msgspec.Raw)
+        except (msgspec.DecodeError, RecursionError):
+            remedy = f"""write null, a number, or a value such as '{pattern}="text"'"""
+            raise exits.UsageError("--stub", f"the result of {pattern} is not JSON; {remedy}") from None
+        listed.append(("--stub", Stub(pattern, result=msgspec.json.decode(result))))
+    listed += [("--fail", Stub(pattern, error="failed because of --fail")) for pattern in flags["fail"] or ()]
+    stubs = Stubs()
+    for flag, stub in listed:
+        try:
+            stubs.add(stub, runnable)
+        except ValueError as error:
+            raise exits.UsageError(flag, str(error)) from None
+    return stubs
+
+
+def _volumes(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str, Path]:
+    pods = [defined.handler.pod for defined in handlers if defined.handler.pod is not None]
+    in_pods = [volume for pod in pods for volume in pod["spec"].get("volumes", ())]
+    known = sorted({volume["name"] for volume in in_pods if volume.keys() & {"persistentVolumeClaim", "hostPath"}})
+    volumes = {}
+    for name, directory in values.pairs("--volume", flags["volume"]).items():
+        if name not in known:
+            choices = f"use one of {', '.join(known)}" if known else "remove the option"
+            raise exits.UsageError(
+                "--volume", f"no pod has a claim or a host path in a volume named {name!r}; {choices}"
+            )
+        path = Path(directory).expanduser()
+        if not directory or not path.exists():
+            raise exits.UsageError("--volume", f"{directory!r} does not exist; create the directory first")
+        volumes[name] = path.resolve()
+    return volumes
+
+
+def _images(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str, str]:
+    pods = [defined.handler.pod for defined in handlers if defined.handler.pod is not None]
+    known = sorted({container["image"] for pod in pods for _, container in pod_checks.containers(pod)})
+    substitutes = values.pairs("--image", flags["image"])
+    for old, new in substitutes.items():
+        if not new:
+            raise exits.UsageError("--image", f"the new image for {old} is empty; write {old}=IMAGE")
+        # A misspelled name would otherwise run the original image.
+        if not any("$(" in image or image == old or image.startswith((f"{old}:", f"{old}@")) for image in known):
+            choices = f"use one of {', '.join(known)}" if known else "remove the option"
+            raise exits.UsageError("--image", f"no pod has the image {old!r}; {choices}")
+    return substitutes

@@ -1,0 +1,61 @@
+"""Runs the local runner, with a container engine if any pod needs one."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Mapping
+from typing import TYPE_CHECKING
+
+from anvilmq.admin import Admin
+from anvilmq.app import Anvil
+from anvilmq.local import routing
+from anvilmq.local.runner import Runner
+from anvilmq.local.steps import DefinedHandler, Target
+from anvilmq.worker import Worker
+from anvilmq_cli import exits
+from anvilmq_cli.context import Cli
+from anvilmq_cli.local.plan import Plan
+
+if TYPE_CHECKING:
+    from anvilmq.local.engine.pods import Node
+
+
+@contextlib.asynccontextmanager
+async def open_node(cli: Cli, plan: Plan, admin: Admin, store_id: str | None = None) -> AsyncIterator[Node | None]:
+    """Connect to the container engine, unless every pod is stubbed. Raises CommandExit."""
+    if not plan.needs_engine:
+        yield None
+        return
+    from anvilmq.local.engine import connection, pods
+
+    options = pods.Options(plan.images, plan.volumes, plan.flags["network"])
+    try:
+        async with connection.connect(plan.flags["engine"]) as engine:
+            cli.terminal.note(f"using {engine.name} at {engine.address}")
+            async with pods.open_node(engine, admin, plan.bundle, options, cli.terminal.note, store_id) as node:
+                yield node
+    except connection.EngineError as error:
+        raise exits.CommandExit(exits.USAGE, f"error: {error}") from None
+
+
+@contextlib.asynccontextmanager
+async def serving(app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedHandler | None]) -> AsyncIterator[None]:
+    """Run these jobs during the block. Those that are still running afterwards are returned to their queues."""
+    if not handlers:
+        yield
+        return
+    logging.getLogger("anvilmq.worker").addFilter(lambda record: not _is_about(record, handlers))
+    routing.define_handlers(app, runner, handlers)
+    worker = Worker(app, pools=routing.pools(app, routing.CONCURRENCY), prefetch=0, name="local")
+    await worker.start()
+    try:
+        yield
+    finally:
+        await worker.stop(grace="0")
+
+
+def _is_about(record: logging.LogRecord, handlers: Mapping[Target, DefinedHandler | None]) -> bool:
+    """Return whether the worker is logging one of the runner's attempts, which the printer already reports."""
+    fields = vars(record)
+    return (fields.get("queue"), fields.get("job_name")) in handlers

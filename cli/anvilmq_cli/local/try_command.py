@@ -1,0 +1,63 @@
+"""The `anvilmq try` command."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib.util
+from typing import Annotated, Unpack
+
+from anvilmq_cli import exits
+from anvilmq_cli.context import Cli
+from anvilmq_cli.flows.commands import Parameter, Params
+from anvilmq_cli.input import times
+from anvilmq_cli.input.options import argument, option
+from anvilmq_cli.local.flags import LocalFlags
+from anvilmq_common.platforms import require_posix
+
+
+async def try_manifests(
+    cli: Cli,
+    paths: Annotated[list[str], argument("PATH|-", "Manifest files or directories. Use - for stdin.")],
+    *,
+    name: Annotated[
+        str | None,
+        option("--name [KIND/]NAME", "The FlowRun, JobScheduler or FlowTemplate to run, if there are several."),
+    ] = None,
+    param: Parameter = None,
+    params: Params = None,
+    at: Annotated[
+        str | None, option("--at TIME", "Time to use for $(run.time) and $(run.date). Defaults to now.")
+    ] = None,
+    app: Annotated[
+        str | None, option("--app MODULE:APP", "Run the steps that are Python handlers with this app.")
+    ] = None,
+    approve: Annotated[
+        list[str] | None, option("--approve STEP", "Approve a step instead of asking. Can be repeated.")
+    ] = None,
+    reject: Annotated[
+        list[str] | None, option("--reject STEP", "Reject a step instead of asking. Can be repeated.")
+    ] = None,
+    **flags: Unpack[LocalFlags],
+) -> int:
+    """Run a pipeline or a schedule once on this machine.
+
+    Pods run as real containers in Docker or Podman, and HTTP requests are really sent, unless you stub them. The
+    command uses a temporary broker, and reads Secrets only from its input. It prints the result to stdout, and exits
+    with code 1 if the run fails. Ctrl-C cancels the run and lets it clean up. Press it again to stop immediately.
+
+    \b
+    anvilmq try import.yaml -p day=2030-01-31
+    helm template shop | anvilmq try - --name import --stub 'notify=null'
+    """
+    require_posix("`anvilmq try`")
+    if not all(map(importlib.util.find_spec, ("structlog", "croniter"))):
+        from anvilmq_common.install import install_command
+
+        raise exits.CommandExit(exits.FAILED, f"error: the broker is not installed; run: {install_command('local')}")
+    from anvilmq_cli.local import plan, trying
+
+    at_ms = times.timestamp_ms("--at", at) if at else None
+    request = trying.Request(paths, name, param, params, at_ms, app, approve or [], reject or [])
+    # Only the result goes to stdout, whatever the app's handlers print.
+    with plan.as_usage_error(), contextlib.redirect_stdout(cli.terminal.stderr):
+        return await trying.run(cli, request, flags)

@@ -1,0 +1,244 @@
+"""Runs one pipeline or one tick of a schedule on a temporary broker."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import signal
+from collections.abc import AsyncIterator, Iterator
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from anvilmq import errors
+from anvilmq.admin import Admin
+from anvilmq.app import Anvil
+from anvilmq.local import applying, in_process, routing, settings, steps
+from anvilmq.local.bundle import Resource
+from anvilmq.local.runner import Runner
+from anvilmq.manifests import definitions
+from anvilmq.manifests.resources import FLOW_RUN, JOB_SCHEDULER, QUEUE
+from anvilmq_cli import exits
+from anvilmq_cli.calls import results
+from anvilmq_cli.context import Cli
+from anvilmq_cli.flows import flow_watching, template_values
+from anvilmq_cli.flows.logs import LogPrinter
+from anvilmq_cli.local import plan as plans
+from anvilmq_cli.local import selection, session
+from anvilmq_cli.local.approving import Approver
+from anvilmq_cli.local.flags import LocalFlags
+from anvilmq_cli.local.plan import Plan
+from anvilmq_cli.local.reporting import OtherLogs, StepPrinter
+from anvilmq_cli.workers import startup, worker_logs
+from anvilmq_proto.v1 import types_pb2
+from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest
+from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
+from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
+from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
+
+if TYPE_CHECKING:
+    from anvilmq.local.engine.pods import Node
+
+_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_StartRequest = RunFlowTemplateRequest | TriggerSchedulerRequest
+
+
+class Request(NamedTuple):
+    """The arguments of `anvilmq try` that `anvilmq dev` does not share."""
+
+    paths: list[str]
+    name: str | None
+    param: list[str] | None
+    params: str | None
+    at_ms: int | None
+    app: str | None
+    approved: list[str]
+    rejected: list[str]
+
+
+class _Interrupts:
+    """Counts the signals that ask the command to stop."""
+
+    def __init__(self) -> None:
+        self.first = asyncio.Event()
+        self.second = asyncio.Event()
+
+    @contextlib.contextmanager
+    def handled(self) -> Iterator[None]:
+        loop = asyncio.get_running_loop()
+        for number in _SIGNALS:
+            loop.add_signal_handler(number, self._count)
+        try:
+            yield
+        finally:
+            for number in _SIGNALS:
+                loop.remove_signal_handler(number)
+
+    def _count(self) -> None:
+        if self.first.is_set():
+            self.second.set()
+        self.first.set()
+
+
+async def run(cli: Cli, request: Request, flags: LocalFlags) -> int:
+    """Run the command, and return its exit code. Raises UsageError or ManifestError."""
+    bundle = plans.read(request.paths, cli.terminal)
+    entry = selection.choose(bundle, request.name)
+    plan = plans.build(bundle, steps.reachable(bundle, entry), flags)
+    approver = Approver(cli.terminal, plan.steps, request.approved, request.rejected)
+    app = _load_app(cli, request.app)
+    _check_workers(plan, app)
+    _apply_parameters(cli, plan, entry, request)
+    interrupts = _Interrupts()
+    async with in_process.broker() as broker:
+        admin = broker.admin
+        await applying.apply_definitions(admin, bundle, only=entry)
+        start_request = await _prepare(cli, admin, entry, request)
+        plans.print_warnings(plan, [entry, *(step.resource for step in plan.steps)], cli.terminal)
+        printer = StepPrinter(cli.terminal, plan)
+        async with session.open_node(cli, plan, admin) as node:
+            with interrupts.handled():
+                async with _workers(cli, plan, broker, app, node, printer):
+                    job_id = await _start(admin, start_request)
+                    logs = OtherLogs(cli, admin, job_id, printer)
+                    job = await _follow(cli, admin, job_id, logs, approver, interrupts)
+                if job is not None:
+                    await _print_steps(cli, admin, job)
+                if node is not None:
+                    await _finish_node(cli, node, keeps_workspaces=not interrupts.first.is_set())
+    if job is None or interrupts.first.is_set():
+        return exits.INTERRUPTED
+    return results.print_outcome(cli, job)
+
+
+def _load_app(cli: Cli, target: str | None) -> Anvil | None:
+    if target is None:
+        return None
+    settings.forget_broker()
+    with worker_logs.configured(cli.terminal.stderr, "warning", "text"):
+        return startup.load_app(target)
+
+
+def _check_workers(plan: Plan, app: Anvil | None) -> None:
+    """Refuse a step whose job would wait forever."""
+    paused = {
+        queue.spec.get("queueName", queue.name): queue for queue in plan.bundle.of(QUEUE) if queue.spec.get("paused")
+    }
+    for step in plan.steps:
+        if step.target and step.target[0] in paused:
+            raise paused[step.target[0]].error(f"spec.paused: step {step.path} would never start; remove the field")
+    for step in plan.worker_steps:
+        assert step.target is not None
+        if not plan.stubs.covers(step) and (app is None or app.registry.find(*step.target) is None):
+            cause = "add --app MODULE:APP" if app is None else "add its handler to the app"
+            remedy = f"{cause}, or stub it with --stub '{step.path}=null'"
+            raise step.resource.error(f"{step.field}: nothing can run the job {'/'.join(step.target)}; {remedy}")
+    try:
+        if app is not None:
+            routing.check_shared_handlers(app, plan.steps, plan.stubs)
+    except ValueError as error:
+        raise exits.UsageError("--stub", str(error)) from None
+
+
+def _apply_parameters(cli: Cli, plan: Plan, entry: Resource, request: Request) -> None:
+    """Let --param and --params override the parameters that a FlowRun or a scheduler passes."""
+    if request.param is None and request.params is None:
+        return
+    template = steps.template_of(plan.bundle, entry)
+    if template is None:
+        raise exits.UsageError("--param", f"JobScheduler {entry.name} runs no template; remove the option")
+    if entry.kind in (FLOW_RUN, JOB_SCHEDULER):
+        holder = entry.spec.get("flow", entry.spec)
+        holder["params"] = holder.get("params", {}) | json.loads(_parameters_json(cli, template, request))
+
+
+def _parameters_json(cli: Cli, template: Resource, request: Request) -> str:
+    declared = definitions.template(template.name, template.spec).parameters
+    return template_values.as_text(cli, declared, request.param, request.params)
+
+
+async def _prepare(cli: Cli, admin: Admin, entry: Resource, request: Request) -> _StartRequest:
+    """Return the request that starts the run, after the broker has checked it."""
+    if entry.kind == JOB_SCHEDULER:
+        if request.at_ms is not None and request.at_ms > cli.now_ms():
+            raise exits.UsageError("--at", "a scheduler can only run a past time; choose one, or run its template")
+        await applying.apply_scheduler(admin, entry, is_suspended=True)
+        return TriggerSchedulerRequest(name=entry.name, tick_at_ms=request.at_ms)
+    if entry.kind == FLOW_RUN:
+        run_request = applying.run_request(entry)
+        errors_named = applying.blamed_on(entry)
+    else:
+        run_request = RunFlowTemplateRequest(template=entry.name, parameters_json=_parameters_json(cli, entry, request))
+        errors_named = template_values.errors_named_by_flag(request.param, request.params)
+    run_request.run_time_ms = request.at_ms or 0
+    run_request.dry_run = True
+    with errors_named:
+        await admin.run_flow_template(run_request)
+    run_request.dry_run = False
+    return run_request
+
+
+async def _start(admin: Admin, start_request: _StartRequest) -> str:
+    """Start the run, and return the ID of its job or flow."""
+    if isinstance(start_request, RunFlowTemplateRequest):
+        return (await admin.run_flow_template(start_request)).flow_id
+    response = await admin.trigger_scheduler(start_request)
+    return response.job_id or response.flow_id
+
+
+async def _follow(
+    cli: Cli, admin: Admin, job_id: str, logs: LogPrinter, approver: Approver, interrupts: _Interrupts
+) -> types_pb2.Job | None:
+    """Wait for the run, and cancel it after a signal. Return None after a second signal."""
+
+    async def cancel_when_interrupted() -> None:
+        await interrupts.first.wait()
+        cli.terminal.note("cancelling the run; press Ctrl-C again to stop without its clean-up")
+        with contextlib.suppress(errors.CallError):  # The run may have just finished.
+            await admin.cancel_job(CancelJobRequest(job_id=job_id, reason="interrupted"))
+        await interrupts.second.wait()
+
+    finished = asyncio.create_task(results.create_waiter(cli, admin).wait(job_id, logs.print_new_lines))
+    stopped = asyncio.create_task(cancel_when_interrupted())
+    deciding = asyncio.create_task(approver.run(admin))
+    try:
+        await asyncio.wait([finished, stopped], return_when=asyncio.FIRST_COMPLETED)
+        return finished.result() if finished.done() else None
+    finally:
+        for task in (finished, stopped, deciding):
+            task.cancel()
+
+
+@contextlib.asynccontextmanager
+async def _workers(
+    cli: Cli, plan: Plan, broker: in_process.Broker, app: Anvil | None, node: Node | None, printer: StepPrinter
+) -> AsyncIterator[None]:
+    own_app = Anvil()
+    broker.connect(own_app)
+    runner = Runner(own_app, plan.bundle, plan.stubs, cli.clock, printer, node)
+    handlers = routing.runner_jobs(plan.handlers, plan.worker_steps, app)
+    async with session.serving(own_app, runner, handlers), contextlib.AsyncExitStack() as stack:
+        if app is not None:
+            broker.connect(app)
+            worker = in_process.AppWorker(routing.with_stubs(app, runner, plan.steps, plan.stubs), prefetch=0)
+            await worker.start()
+            stack.push_async_callback(worker.stop, grace="0")
+        yield
+
+
+async def _print_steps(cli: Cli, admin: Admin, job: types_pb2.Job) -> None:
+    if job.flow_id:
+        flow = await admin.get_flow(GetFlowRequest(job_id=job.job_id, depth=100, max_children=1_000))
+        for line in flow_watching.lines(flow, cli.now_ms()):
+            cli.terminal.note(line)
+
+
+async def _finish_node(cli: Cli, node: Node, *, keeps_workspaces: bool) -> None:
+    await node.stop()
+    if not keeps_workspaces:
+        return
+    program = "podman" if node.engine.is_podman else "docker"
+    for name in await node.workspaces.remove_finished(cli.now_ms()):
+        node.owner.kept_volumes.add(name)
+        cli.terminal.error(f"kept the workspace in the volume {name}")
+        cli.terminal.error(f"  to look at it: {program} run --rm -it -v {name}:/volume -w /volume/files busybox")
+        cli.terminal.error(f"  to remove it:  {program} volume rm {name}")

@@ -1,0 +1,82 @@
+"""Gives a test environment the resources of manifests, and answers their steps with stubs."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from anvilmq._transport.clock import Clock
+from anvilmq._worker.execution import Observer
+from anvilmq.admin import Admin
+from anvilmq.app import Anvil
+from anvilmq.local import applying, bundle, preflight, routing, steps
+from anvilmq.local.runner import Listener, Runner
+from anvilmq.local.stubs import Stub, Stubs
+from anvilmq.manifests.resources import JOB_SCHEDULER
+from anvilmq.worker import Worker
+
+_CONCURRENCY: Final = 10_000
+"""A limit would make the stubs that take simulated time wait for each other."""
+
+Paths = Iterable[str | os.PathLike[str]] | str | os.PathLike[str]
+
+
+class StubbedManifests(Listener):
+    """The manifests of one environment. Creating it raises ValueError if one is invalid.
+
+    Attributes:
+        runner_app: The app that runs the steps which are not the tested app's.
+    """
+
+    def __init__(self, paths: Paths) -> None:
+        listed = [paths] if isinstance(paths, str | os.PathLike) else paths
+        self.runner_app = Anvil()
+        self._bundle = bundle.load(map(Path, listed))
+        self._handlers = steps.handlers(self._bundle)
+        self._steps = steps.everything(self._bundle)
+        self._stubs = Stubs()
+        self._mistakes: list[Exception] = []
+        for defined in self._handlers.values():
+            preflight.check_renders(defined)
+        for job in self._bundle.jobs():
+            if "queue" not in job:
+                # Each renewal of a short lease would stop the clock, which makes a long stub slow.
+                job["leaseSeconds"] = 3_600
+
+    async def apply(self, admin: Admin) -> None:
+        """Store the queues, the templates and the schedulers. Raises ValueError if the broker rejects one."""
+        await applying.apply_definitions(admin, self._bundle)
+        for scheduler in self._bundle.of(JOB_SCHEDULER):
+            await applying.apply_scheduler(admin, scheduler, is_suspended=False)
+
+    def route(self, app: Anvil, clock: Clock) -> Anvil:
+        """Define the runner's jobs, and return the view of the tested app that its worker must use."""
+        runner = Runner(self.runner_app, self._bundle, self._stubs, clock, self, is_isolated=True)
+        worker_steps = [step for step in self._steps if step.target and step.target not in self._handlers]
+        routing.define_handlers(self.runner_app, runner, routing.runner_jobs(self._handlers, worker_steps, app))
+        return routing.with_stubs(app, runner, self._steps, self._stubs)
+
+    async def start_worker(self, observer: Observer) -> Worker | None:
+        """Start a worker for the runner's jobs, if there are any."""
+        pools = routing.pools(self.runner_app, _CONCURRENCY)
+        if not pools:
+            return None
+        worker = Worker(self.runner_app, pools=pools, prefetch=0, observers=[observer])
+        await worker.start()
+        return worker
+
+    def add_stub(self, stub: Stub) -> None:
+        """Add a stub. Raises ValueError if it matches no step."""
+        self._stubs.add(stub, self._steps)
+
+    def cannot_run(self, error: Exception) -> None:
+        self._mistakes.append(error)
+
+    def raise_mistake(self) -> None:
+        """Raise the first of the mistakes since the last call, such as a step without a stub."""
+        if self._mistakes:
+            first = self._mistakes[0]
+            self._mistakes.clear()
+            raise first

@@ -1,0 +1,85 @@
+"""Stores the manifests' definitions in a broker and starts their runs, in place of the operator."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+
+from anvilmq import errors
+from anvilmq.admin import Admin
+from anvilmq.local import steps
+from anvilmq.local.bundle import Bundle, Resource
+from anvilmq.manifests import definitions, field_paths, resources
+from anvilmq.manifests.resources import FLOW_TEMPLATE, QUEUE
+from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest, UpsertFlowTemplateRequest
+from anvilmq_proto.v1.scheduler_service_pb2 import UpsertSchedulerRequest
+
+
+async def apply_definitions(admin: Admin, bundle: Bundle, only: Resource | None = None) -> None:
+    """Store the queues, and all the templates or those that one resource runs. Raises ManifestError."""
+    templates = bundle.of(FLOW_TEMPLATE)
+    if only is not None:
+        outermost = steps.template_of(bundle, only)
+        templates = [] if outermost is None else [outermost]
+    for queue in bundle.of(QUEUE):
+        with blamed_on(queue):
+            await admin.apply_queue(definitions.queue(queue.name, queue.spec))
+    for template in _inner_first(bundle, templates, {}):
+        request = UpsertFlowTemplateRequest(template=definitions.template(template.name, template.spec))
+        with blamed_on(template):
+            await admin.upsert_flow_template(request)
+
+
+async def apply_scheduler(admin: Admin, scheduler: Resource, *, is_suspended: bool) -> None:
+    """Store a scheduler. Raises ManifestError."""
+    message = definitions.scheduler(scheduler.name, scheduler.spec)
+    if is_suspended:
+        message.spec.suspended = True
+    with blamed_on(scheduler):
+        await admin.upsert_scheduler(UpsertSchedulerRequest(scheduler=message))
+
+
+def run_request(run: Resource) -> RunFlowTemplateRequest:
+    """Return the request that starts a FlowRun."""
+    spec = resources.parse(run.spec, resources.RunSpec)
+    return RunFlowTemplateRequest(
+        template=spec.template_ref.name,
+        parameters_json=definitions.compact_json(spec.params).decode(),
+        version=spec.template_ref.version,
+    )
+
+
+async def start_run(admin: Admin, run: Resource, *, run_key: str) -> str:
+    """Start a FlowRun, and return its flow's ID. Raises ManifestError."""
+    request = run_request(run)
+    request.run_key = run_key
+    with blamed_on(run):
+        return (await admin.run_flow_template(request)).flow_id
+
+
+def _inner_first(bundle: Bundle, templates: Sequence[Resource], ordered: dict[str, Resource]) -> list[Resource]:
+    """Order templates so that each follows those that it runs. They must not form a cycle."""
+    for template in templates:
+        if template.name not in ordered:
+            _inner_first(bundle, list(steps.nested_templates(bundle, template)), ordered)
+            ordered[template.name] = template
+    return list(ordered.values())
+
+
+@contextlib.contextmanager
+def blamed_on(resource: Resource) -> Iterator[None]:
+    """Turn the broker's rejection into an error that names the file, and the field as it is written there."""
+    try:
+        yield
+    except errors.Unavailable:
+        raise
+    except errors.CallError as error:
+        message = "; ".join(f"{field}: {_without_field(field, text)}" for field, text in error.fields.items())
+        message = (message or error.message).replace("parameters_json: ", "spec.params: ", 1)
+        document = {"kind": resource.kind, "spec": resource.spec}
+        raise resource.error(field_paths.translate(message, document)) from None
+
+
+def _without_field(field: str, text: str) -> str:
+    head, _, problem = text.partition(": ")
+    return problem if problem and field.endswith(head) else text

@@ -1,0 +1,223 @@
+"""Reads the resources for a local run from manifests, and checks each as the API server would."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from anvilmq.manifests import definitions, parsing, pod_checks, resources, schema, specs, validation
+from anvilmq.manifests.resources import FLOW_RUN, FLOW_TEMPLATE, JOB_SCHEDULER, QUEUE, WORKER_POOL
+from anvilmq.manifests.specs import ManifestError
+from anvilmq.runner.request_parts import check_url
+
+SECRET: Final = "Secret"
+CONFIG_MAP: Final = "ConfigMap"
+_OWN_KINDS: Final = (FLOW_TEMPLATE, JOB_SCHEDULER, FLOW_RUN, QUEUE, WORKER_POOL)
+_EXTENSIONS: Final = (".yaml", ".yml", ".json")
+_NAME: Final = re.compile(r"[a-z0-9]([-a-z0-9.]*[a-z0-9])?")
+_KEY: Final = re.compile(r"(?a)(?!\.\.|\.$)[\w.-]{1,253}")
+
+
+class Resource(NamedTuple):
+    """A valid resource.
+
+    Attributes:
+        source: The name of its file.
+        spec: Its spec. For a Secret or a ConfigMap, this maps each key to its value in bytes.
+    """
+
+    kind: str
+    name: str
+    source: str
+    spec: dict[str, Any]
+    namespace: str = ""
+
+    def error(self, problem: str) -> ManifestError:
+        """Return an error that names the file and the resource."""
+        return ManifestError(f"{self.source}: {self.kind} {self.name}: {problem}")
+
+    def __repr__(self) -> str:
+        return f"<{self.kind} {self.name}>"  # The spec of a Secret must stay out of tracebacks.
+
+
+class Bundle:
+    """The resources of one local namespace.
+
+    Attributes:
+        skipped: The number of documents of each kind that a local run does not use.
+    """
+
+    def __init__(self) -> None:
+        self.skipped: Counter[str] = Counter()
+        self._resources: dict[tuple[str, str], Resource] = {}
+
+    def add(self, data: bytes, source: str) -> None:
+        """Add the documents of a file. Raises ManifestError."""
+        for position, document in enumerate(parsing.parse(data, source), start=1):
+            if not isinstance(document, dict) or not isinstance(document.get("kind"), str):
+                remedy = "write a Kubernetes manifest, with apiVersion, kind, metadata and spec"
+                raise ManifestError(f"{source}: document {position}: kind: is required; {remedy}")
+            if not _is_used(document):
+                self.skipped[document["kind"]] += 1
+                continue
+            resource = _read(document, source)
+            earlier = self.find(resource.kind, resource.name)
+            if earlier is not None:
+                raise resource.error(f"metadata.name: {earlier.source} already has this resource; remove one of them")
+            self._resources[resource.kind, resource.name] = resource
+
+    def find(self, kind: str, name: str) -> Resource | None:
+        """Return a resource, or None if the input does not have it."""
+        return self._resources.get((kind, name))
+
+    def of(self, *kinds: str) -> list[Resource]:
+        """Return the resources of some kinds, in the order of the input."""
+        return [resource for resource in self._resources.values() if resource.kind in kinds]
+
+    def template(self, name: str, user: Resource, field: str) -> Resource:
+        """Return the template that a field of another resource names. Raises ManifestError."""
+        template = self.find(FLOW_TEMPLATE, name)
+        if template is None:
+            raise user.error(
+                f"{field}: the input has no FlowTemplate named {name!r}; add its file, or correct the name"
+            )
+        return template
+
+    def jobs(self) -> Iterator[dict[str, Any]]:
+        """Yield the fields of each job in a template or a scheduler, which the caller may change."""
+        for resource in self.of(FLOW_TEMPLATE, JOB_SCHEDULER):
+            for _, job in pod_checks.jobs(resource.kind, resource.spec):
+                yield job
+
+
+def load(paths: Iterable[str | Path]) -> Bundle:
+    """Read files and directories. Raises ManifestError."""
+    bundle = Bundle()
+    for path in paths:
+        for file in files_in(Path(path)):
+            bundle.add(parsing.read_file(file), str(file))
+    return bundle
+
+
+def files_in(path: Path) -> Iterator[Path]:
+    """Yield a file, or the manifests that are directly in a directory, as `kubectl apply -f` does."""
+    if not path.is_dir():
+        yield path
+        return
+    files = sorted(file for file in path.iterdir() if file.suffix in _EXTENSIONS and file.is_file())
+    if any(file.stem == "kustomization" for file in files):
+        raise ManifestError(f"{path}: has a kustomization; pass the output of `kustomize build` instead")
+    if not files:
+        raise ManifestError(f"{path}: has no YAML or JSON files; name the directory that holds them")
+    yield from files
+
+
+def _is_used(document: Mapping[str, Any]) -> bool:
+    kind = document["kind"]
+    group = str(document.get("apiVersion", "")).partition("/")[0]
+    if kind in (SECRET, CONFIG_MAP):
+        return True
+    if group == resources.GROUP:
+        return bool(kind != resources.BROKER)
+    # Other projects also have kinds with these names, but a missing group is a mistake.
+    return kind in _OWN_KINDS and "." not in group
+
+
+def _read(document: Mapping[str, Any], source: str) -> Resource:
+    kind = document["kind"]
+    metadata = document.get("metadata")
+    if not isinstance(metadata, dict):
+        metadata = {}
+    name = metadata.get("name") or str(metadata.get("generateName") or "").rstrip("-")
+    if not isinstance(name, str) or not name:
+        raise ManifestError(f"{source}: {kind}: metadata.name: is required and must be a string")
+    resource = Resource(kind, name, source, {}, str(metadata.get("namespace") or ""))
+    try:
+        _check_header(document, name)
+        spec = _data(document) if kind in (SECRET, CONFIG_MAP) else _spec(document, name)
+    except (ManifestError, resources.Malformed) as error:
+        raise resource.error(str(error)) from None
+    except RecursionError:
+        raise resource.error("spec: a value is nested too deeply; flatten it") from None
+    return resource._replace(spec=spec)
+
+
+def _check_header(document: Mapping[str, Any], name: str) -> None:
+    kind = document["kind"]
+    is_core = kind in (SECRET, CONFIG_MAP)
+    if not is_core and kind not in _OWN_KINDS:
+        raise ManifestError(f"kind: must be one of {', '.join(_OWN_KINDS)} or {resources.BROKER}")
+    version = "v1" if is_core else resources.API_VERSION
+    if document.get("apiVersion") != version:
+        raise ManifestError(f"apiVersion: must be {version}")
+    max_length = 253 if is_core or kind == QUEUE else 63
+    if not _NAME.fullmatch(name) or len(name) > max_length:
+        raise ManifestError(f"metadata.name: must have up to {max_length} lower-case letters, digits, dashes and dots")
+    contents = {SECRET: ("data", "stringData", "type", "immutable"), CONFIG_MAP: ("data", "binaryData", "immutable")}
+    validation.reject_unknown(document, ("apiVersion", "kind", "metadata", *contents.get(kind, ("spec", "status"))))
+
+
+def _spec(document: Mapping[str, Any], name: str) -> dict[str, Any]:
+    kind = document["kind"]
+    spec: dict[str, Any] = schema.check(document.get("spec") or {}, kind, "spec")
+    try:
+        if kind == FLOW_TEMPLATE:
+            validation.check_template(resources.parse(spec, specs.TemplateSpec))
+        elif kind == JOB_SCHEDULER:
+            validation.check_scheduler(resources.parse(spec, specs.SchedulerSpec))
+        for problem in pod_checks.problems(kind, spec):
+            raise ManifestError(problem)
+        for field, job in pod_checks.jobs(kind, spec):
+            _check_request(job.get("http"), f"{field}.http")
+    except ManifestError as error:
+        raise ManifestError(f"spec.{error}") from None
+    if kind == FLOW_TEMPLATE:
+        definitions.template(name, spec)
+    elif kind == JOB_SCHEDULER:
+        definitions.scheduler(name, spec)
+    return spec
+
+
+def _check_request(request: Mapping[str, Any] | None, path: str) -> None:
+    if request is None:
+        return
+    if ("url" in request) == ("urlFrom" in request):
+        raise ManifestError(f"{path}: set exactly one of url and urlFrom")
+    try:
+        if "url" in request:
+            check_url(request["url"])
+    except ValueError as error:
+        raise ManifestError(f"{path}.url: {error}") from None
+
+
+def _data(document: Mapping[str, Any]) -> dict[str, bytes]:
+    """Decode the values of a Secret or a ConfigMap. No error shows a value."""
+    encoded_field, text_field = ("data", "stringData") if document["kind"] == SECRET else ("binaryData", "data")
+    values = {}
+    for field in (encoded_field, text_field):
+        entries = document.get(field) or {}
+        if not isinstance(entries, dict):
+            raise ManifestError(f"{field}: must be a mapping")
+        for key, text in entries.items():
+            if not _KEY.fullmatch(key):
+                raise ManifestError(
+                    f"{field}: a key is invalid; use only letters, digits, dashes, dots and underscores"
+                )
+            if not isinstance(text, str | None):
+                raise ManifestError(f"{field}.{key}: must be a string; put it in quotes")
+            values[key] = (text or "").encode()
+            if field == encoded_field:
+                values[key] = _from_base64(values[key], f"{field}.{key}", text_field)
+    return values
+
+
+def _from_base64(data: bytes, path: str, text_field: str) -> bytes:
+    try:
+        return base64.b64decode(re.sub(rb"[\r\n]", b"", data), validate=True)
+    except binascii.Error:
+        raise ManifestError(f"{path}: is not valid base64; encode it, or put the text in {text_field}") from None

@@ -1,0 +1,1 @@
+"""Runs pods as containers through the Docker Engine API, which Podman also serves."""

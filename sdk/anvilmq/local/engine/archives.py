@@ -1,0 +1,100 @@
+"""Reads and writes the files of volumes through a container that is never started."""
+
+from __future__ import annotations
+
+import io
+import stat
+import tarfile
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+import docker
+
+from anvilmq.local.engine.connection import Engine
+
+_GO_DIRECTORY: Final = 1 << 31
+_GO_SYMLINK: Final = 1 << 27
+"""The API reports a file's type in the bits of Go's FileMode."""
+
+
+class Entry(NamedTuple):
+    """A file to upload, or a directory if it has no content. Its owner is root."""
+
+    mode: int
+    group: int = 0
+    content: bytes | None = None
+
+
+class Files:
+    """The file system of one container, including its volumes."""
+
+    def __init__(self, engine: Engine, container_id: str) -> None:
+        self._engine = engine
+        self._id = container_id
+
+    async def upload(self, directory: str, entries: Mapping[str, Entry]) -> None:
+        """Create or replace entries below a directory. A parent must be listed before its children."""
+        archive = io.BytesIO()
+        with tarfile.open(fileobj=archive, mode="w") as writer:
+            for path, entry in entries.items():
+                member = tarfile.TarInfo(path)
+                member.type = tarfile.DIRTYPE if entry.content is None else tarfile.REGTYPE
+                member.mode = entry.mode
+                member.gid = entry.group
+                member.size = len(entry.content or b"")
+                member.mtime = int(time.time())  # noqa: TID251 - files always have the real time
+                writer.addfile(member, io.BytesIO(entry.content or b""))
+        await self._engine.call(self._engine.api.put_archive, self._id, directory, archive.getvalue())
+
+    async def file_type(self, path: str) -> int | None:
+        """Return S_IFDIR, S_IFLNK or S_IFREG for a path, or None if nothing is there."""
+        try:
+            details = await self._engine.call(self._stat, path)
+        except docker.errors.NotFound:
+            return None
+        if details["mode"] & _GO_SYMLINK or details.get("linkTarget") not in (None, "", path):
+            return stat.S_IFLNK
+        return stat.S_IFDIR if details["mode"] & _GO_DIRECTORY else stat.S_IFREG
+
+    def _stat(self, path: str) -> dict[str, Any]:
+        # The package only offers a download, which would read the whole directory.
+        api = self._engine.api
+        url = f"{api.base_url}/v{api.api_version}/containers/{self._id}/archive"
+        response = api.head(url, params={"path": path}, timeout=api.timeout)
+        if response.status_code == 404:
+            raise docker.errors.NotFound(path)
+        response.raise_for_status()
+        details: dict[str, Any] = docker.utils.decode_json_header(response.headers["X-Docker-Container-Path-Stat"])
+        return details
+
+    async def read_end(self, path: str, size: int) -> bytes:
+        """Return up to `size` bytes from the end of a file."""
+        return await self._engine.call(self._read_end, path, size)
+
+    def _read_end(self, path: str, size: int) -> bytes:
+        chunks, _ = self._engine.api.get_archive(self._id, path)
+        end = b""
+        with tarfile.open(fileobj=io.BufferedReader(_ChunkReader(chunks)), mode="r|") as reader:
+            for member in reader:
+                file = reader.extractfile(member)
+                while file is not None and (chunk := file.read(1 << 20)):
+                    end = (end + chunk)[-size:]
+        return end
+
+
+class _ChunkReader(io.RawIOBase):
+    def __init__(self, chunks: Iterator[bytes]) -> None:
+        self._chunks = chunks
+        self._rest = memoryview(b"")
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        if not self._rest:
+            self._rest = memoryview(next(self._chunks, b""))
+        size = min(len(buffer), len(self._rest))
+        buffer[:size] = self._rest[:size]
+        self._rest = self._rest[size:]
+        return size

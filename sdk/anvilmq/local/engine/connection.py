@@ -1,0 +1,195 @@
+"""Finds a container engine as the `docker` command does, and calls it without blocking the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shutil
+import socket
+import subprocess
+import tempfile
+import threading
+from collections.abc import AsyncIterator, Callable
+from concurrent import futures
+from pathlib import Path
+from typing import Any, Final, NamedTuple, TypeVar
+
+import docker
+
+from anvilmq.local.engine import settings
+
+T = TypeVar("T")
+
+ERRORS: Final = (docker.errors.DockerException, OSError)
+"""The exceptions of a failed call. Those of the `requests` package are OSErrors."""
+_DOCKER_SOCKET: Final = Path("/var/run/docker.sock")
+_CALL_TIMEOUT_S: Final = 120
+_CONNECT_TIMEOUT_S: Final = 30
+_START_TIMEOUT_S: Final = 60
+_PODMAN_SERVICE: Final = (
+    'podman system service --time=0 "unix://$1/podman.sock" 2>"$1/log" & read -r _; kill $!; rm -r "$1"'
+)
+"""Runs Podman's service until standard input is closed, which also happens if this process is killed."""
+_REMEDY: Final = "start Docker or install Podman, or stub every pod with --stub '*=null'"
+
+
+class EngineError(Exception):
+    """The engine is missing or has refused a request. The message has a remedy."""
+
+
+class _Address(NamedTuple):
+    url: str
+    source: str
+    tls: Any = None
+
+
+class Engine:
+    """A connection to a container engine.
+
+    Attributes:
+        api: The low-level client. Pass its methods to `call`.
+        name: The product and its version, such as "Podman 4.3.1".
+        identity: A value that is the same for each connection to this engine.
+    """
+
+    def __init__(self, api: Any, address: str, version: dict[str, Any], *, is_own_service: bool) -> None:
+        self.api = api
+        self.address = address
+        self.is_podman = any("Podman" in part["Name"] for part in version.get("Components", ()))
+        self.name = f"{'Podman' if self.is_podman else 'Docker'} {version['Version']}"
+        self.identity = "podman" if is_own_service else address
+        self._pending: set[futures.Future[Any]] = set()
+
+    async def call(self, function: Callable[..., T], *args: Any, **options: Any) -> T:
+        """Make a short call. If the caller is cancelled, the call continues until `settle`."""
+        future = _in_thread(lambda: function(*args, **options))
+        self._pending.add(future)
+        future.add_done_callback(self._pending.discard)
+        return await asyncio.wrap_future(future)
+
+    async def follow(self, function: Callable[[], T]) -> T:
+        """Make a call that can last as long as a container or a pull."""
+        return await asyncio.wrap_future(_in_thread(function))
+
+    async def settle(self) -> None:
+        """Wait for the short calls that are in progress, so that none of them creates anything later."""
+        await asyncio.wrap_future(_in_thread(lambda: futures.wait(self._pending.copy())))
+
+
+def explain(error: BaseException) -> str:
+    """Return the engine's own message for a failed call."""
+    return " ".join(str(getattr(error, "explanation", None) or _root_cause(error)).split())
+
+
+def _root_cause(error: BaseException) -> object:
+    while (cause := error.__cause__ or error.__context__) is not None:
+        error = cause
+    return getattr(error, "strerror", None) or error
+
+
+def _in_thread(function: Callable[[], T]) -> futures.Future[T]:
+    """Run a function in a daemon thread of its own, because each running container occupies one."""
+    future: futures.Future[T] = futures.Future()
+    future.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            future.set_result(function())
+        except Exception as error:  # noqa: BLE001 - the caller receives it
+            future.set_exception(error)
+
+    threading.Thread(target=run, name="anvilmq-engine", daemon=True).start()
+    return future
+
+
+@contextlib.asynccontextmanager
+async def connect(requested: str | None) -> AsyncIterator[Engine]:
+    """Connect to the engine at an address, or else to this machine's own. Raises EngineError."""
+    async with contextlib.AsyncExitStack() as stack:
+        address = _configured_address(requested)
+        is_own_service = address is None
+        if address is None:
+            address = await stack.enter_async_context(_podman_service())
+        api, version = await asyncio.wrap_future(_in_thread(lambda: _open(address)))
+        stack.callback(api.close)
+        yield Engine(api, address.url, version, is_own_service=is_own_service)
+
+
+def _open(address: _Address) -> tuple[Any, dict[str, Any]]:
+    try:
+        if address.url.startswith("unix://"):
+            # The package would leave its socket open after a failure.
+            with socket.socket(socket.AF_UNIX) as probe:
+                probe.settimeout(_CONNECT_TIMEOUT_S)
+                probe.connect(address.url.removeprefix("unix://"))
+        api = docker.APIClient(address.url, "auto", _CONNECT_TIMEOUT_S, address.tls or False, max_pool_size=256)
+        api.timeout = _CALL_TIMEOUT_S
+        return api, api.version()
+    except ERRORS as error:
+        problem = f"cannot reach the container engine at {address.url}, which {address.source} selects"
+        raise EngineError(f"{problem} ({explain(error)}); {_REMEDY}") from None
+
+
+def _configured_address(requested: str | None) -> _Address | None:
+    """Return the address of a running engine, or None if Podman's service must be started."""
+    selected = _selected_by_docker()
+    if requested is not None:
+        tls = selected.tls if selected is not None and selected.url == requested else None
+        return _Address(requested, "--engine", tls)
+    if selected is not None:
+        if not selected.url.startswith("unix://"):
+            raise EngineError(
+                f"{selected.source} selects the remote engine {selected.url}, which would receive the Secrets; "
+                f"to use it, add --engine {selected.url}"
+            )
+        return selected
+    for path in (_DOCKER_SOCKET, settings.podman_socket()):
+        if path.exists():
+            return _Address(f"unix://{path}", "the default")
+    if shutil.which("podman") is None:
+        raise EngineError(f"no container engine is running; {_REMEDY}")
+    return None
+
+
+def _selected_by_docker() -> _Address | None:
+    try:
+        if settings.docker_host():
+            return _Address(settings.docker_host(), "DOCKER_HOST", docker.utils.kwargs_from_env().get("tls"))
+        name = settings.docker_context() or docker.context.config.get_current_context_name()
+        if name == "default":
+            return None
+        context = docker.ContextAPI.get_context(name)
+    except ERRORS as error:
+        raise EngineError(f"Docker's settings cannot be read ({explain(error)}); correct them") from None
+    if context is None:
+        raise EngineError(f"the Docker context {name} does not exist; choose another with `docker context use`")
+    return _Address(context.Host, f"the Docker context {name}", context.TLSConfig)
+
+
+@contextlib.asynccontextmanager
+async def _podman_service() -> AsyncIterator[_Address]:
+    directory = Path(tempfile.mkdtemp(prefix="anvilmq-podman-"))
+    # A new session keeps Ctrl-C from stopping the service, which the clean-up still needs.
+    service = await asyncio.create_subprocess_exec(
+        *("sh", "-c", _PODMAN_SERVICE, "sh", directory),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    )
+    try:
+        await _wait_for_socket(directory)
+        yield _Address(f"unix://{directory}/podman.sock", "the default")
+    finally:
+        await service.communicate(b"\n")
+
+
+async def _wait_for_socket(directory: Path) -> None:
+    log = directory / "log"
+    give_up_at = asyncio.get_running_loop().time() + _START_TIMEOUT_S
+    while not (directory / "podman.sock").exists():
+        output = " ".join(log.read_text(errors="replace").split()) if log.exists() else ""
+        if "Error:" in output or asyncio.get_running_loop().time() > give_up_at:
+            problem = f"Podman's service did not start ({output or 'no output'})"
+            raise EngineError(f"{problem}; start it or its machine yourself, and name its socket with --engine")
+        await asyncio.sleep(0.02)

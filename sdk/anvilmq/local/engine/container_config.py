@@ -1,0 +1,101 @@
+"""Translates a container of a pod to the configuration that the engine takes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from anvilmq.local import kubelet
+from anvilmq.local.engine.images import Image
+from anvilmq.manifests import pod_checks
+from anvilmq.outcomes import HandlerFailed
+
+_PODMAN_WRITABLE: Final = ("/tmp", "/var/tmp")  # noqa: S108 - these paths are in the container
+"""Podman leaves these directories writable although the root is read-only."""
+
+Fields = Mapping[str, Any]
+
+
+class Mount(NamedTuple):
+    """A path on the engine's machine, and where a container sees it."""
+
+    source: str
+    target: str
+    is_read_only: bool
+
+
+def build(
+    pod: Fields,
+    container: Fields,
+    image: Image,
+    variables: Mapping[str, str],
+    mounts: Sequence[Mount],
+    *,
+    network: str,
+    is_podman: bool,
+) -> dict[str, Any]:
+    """Return the body of the request that creates a container. Raises HandlerFailed."""
+    pod_security = pod["spec"].get("securityContext", {})
+    security = pod_security | container.get("securityContext", {})
+    host = _privileges(security, pod_security) | _memory_limit(container)
+    host["NetworkMode"] = network
+    host["Mounts"] = [
+        {"Type": "bind", "Source": mount.source, "Target": mount.target, "ReadOnly": mount.is_read_only}
+        for mount in mounts
+    ]
+    if is_podman and host["ReadonlyRootfs"]:
+        targets = {mount.target.rstrip("/") for mount in mounts}
+        host["Tmpfs"] = {path: "ro" for path in _PODMAN_WRITABLE if path not in targets}
+    name = pod["metadata"]["name"]
+    config = {
+        "Image": image.name,
+        "Env": [f"{key}={value}" for key, value in {"HOSTNAME": name, **variables}.items()],
+        "User": _user(container, security, image),
+        "WorkingDir": container.get("workingDir", ""),
+        "AttachStdout": True,
+        "AttachStderr": True,
+        "Healthcheck": {"Test": ["NONE"]},
+        "HostConfig": host,
+    }
+    # A container that joins another's network also gets its host name.
+    if not network.startswith("container:"):
+        config["Hostname"] = name
+    # An empty list would erase the image's own entry point.
+    for field, key in (("command", "Entrypoint"), ("args", "Cmd")):
+        if container.get(field):
+            config[key] = [kubelet.expand(word, variables) for word in container[field]]
+    return config
+
+
+def _privileges(security: Fields, pod_security: Fields) -> dict[str, Any]:
+    groups = list(pod_security.get("supplementalGroups", ()))
+    if "fsGroup" in pod_security:
+        groups.append(pod_security["fsGroup"])
+    can_escalate = security.get("allowPrivilegeEscalation", True)
+    return {
+        "GroupAdd": [str(group) for group in groups],
+        "CapDrop": security.get("capabilities", {}).get("drop", []),
+        "SecurityOpt": [] if can_escalate else ["no-new-privileges"],
+        "ReadonlyRootfs": security.get("readOnlyRootFilesystem", False),
+    }
+
+
+def _memory_limit(container: Fields) -> dict[str, Any]:
+    limit = container.get("resources", {}).get("limits", {}).get("memory")
+    if limit is None:
+        return {}
+    # A node has no swap. MemorySwap is the sum of memory and swap.
+    return dict.fromkeys(("Memory", "MemorySwap"), pod_checks.amount(limit))
+
+
+def _user(container: Fields, security: Fields, image: Image) -> str:
+    user = str(security.get("runAsUser", image.user.partition(":")[0]))
+    if security.get("runAsNonRoot") and not (user.isdecimal() and int(user)):
+        problem = "it would run as root" if user in ("", "0") else f"its image's user {user!r} is not a number"
+        raise HandlerFailed(
+            f"container {container['name']} cannot start, because it has runAsNonRoot and {problem}; "
+            "set securityContext.runAsUser"
+        )
+    if "runAsGroup" in security:
+        return f"{user or 0}:{security['runAsGroup']}"
+    return user if "runAsUser" in security else image.user

@@ -1,0 +1,137 @@
+"""Starts, follows and stops single containers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+import docker
+
+from anvilmq.local.engine.connection import Engine, explain
+from anvilmq.local.pod_output import ContainerLog
+from anvilmq.outcomes import HandlerFailed
+
+START_ERROR_CODE: Final = 128
+"""The exit code that Kubernetes reports for a container whose command could not be started."""
+_LOG_DRAIN_S: Final = 10
+_POLL_S: Final = 1.0
+_LISTENING: Final = r"(?m)^\s*\d+: (0{{8}}|0{{32}}):{port:04X} \S+ 0A "
+"""Matches a socket in /proc/net/tcp or tcp6 that listens on all addresses. The kubelet cannot reach localhost."""
+
+
+class Container:
+    """A container that has been created.
+
+    Attributes:
+        writes_to: The directories on the engine's machine that it can change.
+        start_error: The engine's message, if the container could not be started.
+    """
+
+    def __init__(self, engine: Engine, container_id: str, writes_to: Collection[str]) -> None:
+        self.id = container_id
+        self.writes_to = writes_to
+        self.start_error = ""
+        self._engine = engine
+        self._output: asyncio.Future[None] | None = None
+
+    async def start(self, log: ContainerLog) -> None:
+        """Start the container, and copy its output. Attaching first ensures that no line is lost."""
+        api = self._engine.api
+        loop = asyncio.get_running_loop()
+        chunks = await self._engine.call(api.attach, self.id, stream=True)
+
+        def copy() -> None:
+            async def feed(chunk: bytes) -> None:
+                log.feed(chunk)
+
+            with contextlib.closing(chunks), contextlib.suppress(OSError, RuntimeError):
+                for chunk in chunks:
+                    # Waiting for each chunk keeps a flood of output from filling the memory.
+                    asyncio.run_coroutine_threadsafe(feed(chunk), loop).result()
+
+        self._output = asyncio.ensure_future(self._engine.follow(copy))
+        try:
+            await self._engine.call(api.start, self.id)
+        except docker.errors.APIError as error:
+            self.start_error = explain(error)
+            self._output.cancel()
+
+    async def wait(self) -> Mapping[str, Any]:
+        """Wait until the container has exited and its output has been copied, and return its state."""
+        assert self._output is not None
+        if self.start_error:
+            return {"ExitCode": START_ERROR_CODE}
+        api = self._engine.api
+        # The output normally ends with the container. Podman's own wait call notices an exit much later.
+        while (state := await self._state_after_output()).get("Running"):
+            if self._output.done():
+                await self._engine.follow(lambda: api.wait(self.id))
+        await asyncio.wait([self._output], timeout=_LOG_DRAIN_S)
+        return state
+
+    async def _state_after_output(self) -> Mapping[str, Any]:
+        assert self._output is not None
+        await asyncio.wait([self._output], timeout=_POLL_S * 10)
+        state: Mapping[str, Any] = (await self._engine.call(self._engine.api.inspect_container, self.id))["State"]
+        return state
+
+    async def stop(self, grace_s: int) -> None:
+        """Send the stop signal, and kill the container after its grace period."""
+        with contextlib.suppress(docker.errors.NotFound):
+            await self._engine.follow(lambda: self._engine.api.stop(self.id, timeout=grace_s))
+        if self._output is not None:
+            await asyncio.wait([self._output], timeout=_POLL_S)
+
+    async def passes(self, probe: Mapping[str, Any], port: int) -> bool:
+        """Run a startup probe once. `port` is the number of a tcpSocket probe's port."""
+        try:
+            async with asyncio.timeout(max(probe.get("timeoutSeconds", 1), _POLL_S * 10)):
+                if "exec" in probe:
+                    exit_code, _ = await self._engine.follow(lambda: self._execute(probe["exec"].get("command", [])))
+                    return exit_code == 0
+                exit_code, output = await self._engine.follow(
+                    lambda: self._execute(["cat", "/proc/net/tcp", "/proc/net/tcp6"])
+                )
+        except (TimeoutError, docker.errors.APIError):
+            return False
+        if exit_code in (126, 127):
+            remedy = "use an exec probe, or stub the step"
+            raise HandlerFailed(f"a local run needs the program cat in the sidecar for a tcpSocket probe; {remedy}")
+        return re.search(_LISTENING.format(port=port), output) is not None
+
+    def _execute(self, command: Sequence[str]) -> tuple[int, str]:
+        api = self._engine.api
+        exec_id = api.exec_create(self.id, list(command))["Id"]
+        output = api.exec_start(exec_id)
+        return api.exec_inspect(exec_id)["ExitCode"], output.decode(errors="replace")
+
+
+@contextlib.asynccontextmanager
+async def paused(engine: Engine, containers: Iterable[Container]) -> AsyncIterator[None]:
+    """Keep containers from running during a block. Raises HandlerFailed if one cannot be paused."""
+    frozen: list[str] = []
+
+    async def pause(container_id: str) -> None:
+        try:
+            frozen.append(container_id)
+            await engine.call(engine.api.pause, container_id)
+        except docker.errors.APIError as error:
+            with contextlib.suppress(docker.errors.NotFound):
+                if (await engine.call(engine.api.inspect_container, container_id))["State"]["Running"]:
+                    problem = f"a subPath cannot be mounted safely while another container runs ({explain(error)})"
+                    raise HandlerFailed(f"{problem}; let the steps run one at a time") from None
+
+    async def resume(container_id: str) -> None:
+        with contextlib.suppress(docker.errors.APIError):
+            await engine.call(engine.api.unpause, container_id)
+
+    try:
+        for container in containers:
+            await pause(container.id)
+        yield
+    finally:
+        await engine.settle()
+        await asyncio.gather(*map(resume, frozen))

@@ -1,0 +1,97 @@
+"""Marks a command's containers and volumes, and removes those of commands that were killed.
+
+Each command holds a lock on a file that is named after its ID, and labels its objects with that ID. The operating system
+frees the lock when the process dies, so a free lock proves that its owner's objects are left over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import secrets
+from collections.abc import AsyncIterator, Collection
+from pathlib import Path
+from typing import Final
+
+import docker
+
+from anvilmq.local.engine import settings
+from anvilmq.local.engine.connection import Engine
+
+LABEL: Final = "anvilmq.io/local-owner"
+SIDECAR_LABEL: Final = "anvilmq.io/local-sidecar"
+
+
+class Owner:
+    """One command's claim on its objects.
+
+    Attributes:
+        kept_volumes: The volumes that stay after the command has ended.
+    """
+
+    def __init__(self) -> None:
+        self.id = secrets.token_hex(4)
+        self.labels = {LABEL: self.id}
+        self.kept_volumes: set[str] = set()
+
+
+@contextlib.asynccontextmanager
+async def owning(engine: Engine) -> AsyncIterator[Owner]:
+    """Remove what killed commands have left, and then own objects until the block ends."""
+    directory = settings.state_directory()
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    await _remove_leftovers(engine, directory)
+    owner = Owner()
+    path = directory / f"{owner.id}.lock"
+    with path.open("x") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        # Another command ignores the file until it names the engine, so it never takes a new owner for a dead one.
+        file.write(engine.identity)
+        file.flush()
+        try:
+            yield owner
+        finally:
+            await engine.settle()
+            await _remove_objects(engine, owner.id, owner.kept_volumes)
+            path.unlink(missing_ok=True)
+
+
+async def _remove_leftovers(engine: Engine, directory: Path) -> None:
+    for path in sorted(directory.glob("*.lock")):  # noqa: ASYNC240 - the directory is small
+        with contextlib.suppress(FileNotFoundError, BlockingIOError), path.open() as file:
+            if file.read() != engine.identity:
+                continue
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            # An owner that ended normally has removed its file, and may have kept a volume.
+            if path.exists():
+                await _remove_objects(engine, path.stem, ())
+                path.unlink()
+
+
+async def _remove_objects(engine: Engine, owner_id: str, kept_volumes: Collection[str]) -> None:
+    selector = {"label": f"{LABEL}={owner_id}"}
+    containers = await engine.call(engine.api.containers, all=True, filters=selector)
+    # Podman refuses to remove a sidecar before the containers that share its network.
+    for is_sidecar in (False, True):
+        batch = [one for one in containers if (SIDECAR_LABEL in one["Labels"]) == is_sidecar]
+        await asyncio.gather(*(remove_container(engine, one["Id"]) for one in batch))
+    for volume in (await engine.call(engine.api.volumes, filters=selector))["Volumes"] or ():
+        if volume["Name"] not in kept_volumes:
+            await remove_volume(engine, volume["Name"])
+
+
+async def remove_container(engine: Engine, container_id: str, *, may_be_running: bool = True) -> None:
+    """Kill and remove a container, with the volumes that its image declares."""
+    # Podman would wait for the grace period of a container that is still running.
+    if may_be_running:
+        with contextlib.suppress(docker.errors.APIError):
+            await engine.call(engine.api.kill, container_id)
+    with contextlib.suppress(docker.errors.NotFound):
+        await engine.call(engine.api.remove_container, container_id, v=True, force=True)
+
+
+async def remove_volume(engine: Engine, name: str) -> None:
+    """Remove a volume that no container uses."""
+    with contextlib.suppress(docker.errors.NotFound):
+        await engine.call(engine.api.remove_volume, name)

@@ -1,0 +1,305 @@
+"""Runs the containers of a pod in order, in place of the kubelet."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import docker
+
+from anvilmq.admin import Admin
+from anvilmq.local import kubelet, preflight
+from anvilmq.local.bundle import Bundle
+from anvilmq.local.engine import connection, container_config, containers, ownership, volumes
+from anvilmq.local.engine.archives import Files
+from anvilmq.local.engine.connection import Engine, EngineError
+from anvilmq.local.engine.containers import Container
+from anvilmq.local.engine.images import Image, Images
+from anvilmq.local.engine.ownership import Owner
+from anvilmq.local.engine.volumes import PodVolumes
+from anvilmq.local.engine.workspaces import Volume, Workspaces
+from anvilmq.local.pod_output import PodOutput
+from anvilmq.local.runner import Workspace
+from anvilmq.manifests import pod_checks
+from anvilmq.manifests.inline import WORKSPACE_VOLUME
+from anvilmq.outcomes import HandlerFailed
+
+_DEFAULT_GRACE_S: Final = 30
+
+Fields = Mapping[str, Any]
+
+
+class Options(NamedTuple):
+    """What the user supplies in place of a cluster.
+
+    Attributes:
+        images: The image to use in place of another.
+        volumes: The directory for each of a pod's volumes that is a claim or a host path.
+        network: The name of the network to join, or None for the engine's default.
+    """
+
+    images: Mapping[str, str]
+    volumes: Mapping[str, Path]
+    network: str | None
+
+
+class Node:
+    """The state that the pods of one command share.
+
+    Attributes:
+        starting: Held while a container is created and started.
+    """
+
+    def __init__(
+        self, engine: Engine, owner: Owner, bundle: Bundle, options: Options, images: Images, workspaces: Workspaces
+    ) -> None:
+        self.engine = engine
+        self.owner = owner
+        self.bundle = bundle
+        self.options = options
+        self.images = images
+        self.workspaces = workspaces
+        self.starting = asyncio.Lock()
+        self.running: set[Container] = set()
+        self._attempts: set[asyncio.Task[Any]] = set()
+        self._numbers = itertools.count(1)
+        self._removals: set[asyncio.Task[None]] = set()
+
+    async def run(self, output: PodOutput, workspace: Workspace | None, timeout_s: int | None) -> None:
+        """Run a pod until it has ended. Raises Unresolved, HandlerFailed, or TimeoutError after the timeout."""
+        pod = _Pod(self, output, f"anvilmq-{self.owner.id}-{next(self._numbers)}")
+        task = asyncio.current_task()
+        assert task is not None
+        self._attempts.add(task)
+        try:
+            try:
+                async with asyncio.timeout(timeout_s):
+                    await pod.run(workspace)
+            finally:
+                await pod.stop()
+        except TimeoutError:
+            raise
+        except connection.ERRORS as error:
+            raise kubelet.Unresolved(f"the container engine failed ({connection.explain(error)})") from None
+        finally:
+            self._attempts.discard(task)
+            self._in_background(pod.remove())
+
+    def _in_background(self, removal: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(removal)
+        self._removals.add(task)
+        task.add_done_callback(self._removals.discard)
+
+    async def stop(self) -> None:
+        """End the pods that are still running without a grace period, and wait until their containers are gone."""
+        while self._attempts:
+            for task in self._attempts:
+                task.cancel()
+            await asyncio.wait(self._attempts, timeout=0.1)
+        await asyncio.gather(*self._removals)
+
+
+@contextlib.asynccontextmanager
+async def open_node(
+    engine: Engine, admin: Admin, bundle: Bundle, options: Options, note: Callable[[str], None], store_id: str | None
+) -> AsyncIterator[Node]:
+    """Provide a node, and remove its containers and volumes afterwards. Raises EngineError."""
+    try:
+        if options.network is not None:
+            await _check_network(engine, options.network)
+        async with ownership.owning(engine) as owner:
+            images = Images(engine, options.images, note)
+            node = Node(engine, owner, bundle, options, images, Workspaces(engine, owner, admin, store_id))
+            try:
+                yield node
+            finally:
+                await node.stop()
+    except connection.ERRORS as error:
+        remedy = "check that it is running; the next start removes any containers that are left"
+        raise EngineError(f"the container engine failed ({connection.explain(error)}); {remedy}") from None
+
+
+async def _check_network(engine: Engine, name: str) -> None:
+    refusal = EngineError("--network: a pod cannot use the host's network or a container's; name a bridge network")
+    if name == "host" or ":" in name:
+        raise refusal
+    try:
+        details = await engine.call(engine.api.inspect_network, name)
+    except docker.errors.NotFound:
+        raise EngineError(f"--network: the engine has no network named {name!r}; create it first") from None
+    if details.get("Driver") == "host":
+        raise refusal
+
+
+class _Pod:
+    """The containers and the volume of one pod."""
+
+    def __init__(self, node: Node, output: PodOutput, name: str) -> None:
+        self._node = node
+        self._engine = node.engine
+        self._output = output
+        self._pod = output.pod
+        self._name = name
+        self._created: list[str] = []
+        self._started: list[Container] = []
+        self._sidecars: dict[asyncio.Task[Fields], str] = {}
+        self._network = node.options.network or "default"
+
+    async def run(self, workspace: Workspace | None) -> None:
+        node = self._node
+        self._check_chosen_names(has_workspace=workspace is not None)
+        listed = [container for _, container in pod_checks.containers(self._pod)]
+        images = [await node.images.provide(container) for container in listed]
+        pod_volumes = await self._prepare_volumes(images[-1], workspace)
+        for container, image in zip(listed, images, strict=True):
+            started = await self._start(container, image, pod_volumes)
+            if container.get("restartPolicy") == "Always":
+                await self._await_sidecar(container, started)
+                continue
+            state = await self._beside_sidecars(started.wait())
+            self._forget(started)
+            await self._record_end(container, started, state, pod_volumes)
+            if state["ExitCode"]:
+                return
+
+    def _check_chosen_names(self, *, has_workspace: bool) -> None:
+        """Repeat the checks of the template, now that the run has chosen its names."""
+        supplied = [*self._node.options.volumes, *([WORKSPACE_VOLUME] if has_workspace else [])]
+        for problem in preflight.pod_problems({"spec": self._pod["spec"]}, self._node.bundle, supplied):
+            raise kubelet.Unresolved(problem)
+
+    async def _prepare_volumes(self, image: Image, workspace: Workspace | None) -> PodVolumes:
+        node = self._node
+        own = await self._engine.call(self._engine.api.create_volume, self._name, labels=node.owner.labels)
+        binds = [f"{self._name}:{volumes.POD_MOUNT}"]
+        shared: Volume | None = None
+        if workspace is not None:
+            shared = await node.workspaces.provide(workspace)
+            binds.append(f"{shared.name}:{volumes.WORKSPACE_MOUNT}")
+            self._record_workspace(workspace, shared)
+        config = {"Image": image.name, "Entrypoint": ["never-started"], "User": "0"}
+        config_with_volumes = config | {"HostConfig": {"Binds": binds, "NetworkMode": "none"}}
+        files = Files(self._engine, await self._create(config_with_volumes, self._name, {}))
+        pod_volumes = PodVolumes(self._pod, files, own["Mountpoint"], self._output.notes)
+        await pod_volumes.prepare(node.bundle, shared, node.options.volumes)
+        return pod_volumes
+
+    def _record_workspace(self, workspace: Workspace, volume: Volume) -> None:
+        """Let a retry find out whether the step's files still exist."""
+        notes = self._output.notes
+        notes.progress.workspace = volume.name
+        if workspace.scope_id != workspace.flow_id:
+            notes.progress.scope = workspace.scope_id
+        notes.save()
+
+    async def _create(self, config: Fields, name: str, labels: Mapping[str, str]) -> str:
+        labelled = {**config, "Labels": {**self._node.owner.labels, **labels}}
+        # A cancelled call can still create the container, which `remove` then finds by its name.
+        self._created.append(name)
+        created = await self._engine.call(self._engine.api.create_container_from_config, labelled, name)
+        return str(created["Id"])
+
+    async def _start(self, container: Fields, image: Image, pod_volumes: PodVolumes) -> Container:
+        node = self._node
+        variables = kubelet.variables(self._pod, container, node.bundle)
+        exposed = pod_volumes.sources(container, only_sub_paths=True)
+        labels = {ownership.SIDECAR_LABEL: "true"} if container.get("restartPolicy") == "Always" else {}
+        # A running container could turn a subPath into a symbolic link between its check and the start.
+        async with node.starting:
+            writers = [other for other in node.running if not exposed.isdisjoint(other.writes_to)]
+            async with containers.paused(self._engine, writers) if writers else contextlib.nullcontext():
+                mounts = await pod_volumes.mounts(container, variables)
+                config = container_config.build(
+                    self._pod, container, image, variables, mounts,
+                    network=self._network, is_podman=self._engine.is_podman,
+                )  # fmt: skip
+                container_id = await self._create(config, f"{self._name}-{container['name']}", labels)
+                started = Container(self._engine, container_id, pod_volumes.sources(container, only_sub_paths=False))
+                self._started.append(started)
+                node.running.add(started)
+                await started.start(self._output.logs[container["name"]])
+        return started
+
+    async def _await_sidecar(self, container: Fields, started: Container) -> None:
+        """Wait until a sidecar has passed its startup probe. The later containers join the first one's network."""
+        if started.start_error:
+            raise HandlerFailed(f"sidecar {container['name']} could not start: {started.start_error}")
+        if not self._sidecars:
+            self._network = f"container:{started.id}"
+        self._sidecars[asyncio.create_task(started.wait())] = container["name"]
+        if "startupProbe" in container:
+            await self._beside_sidecars(_probe_until_ready(container, started))
+
+    async def _beside_sidecars(self, work: Coroutine[Any, Any, Any]) -> Any:
+        """Return the result of a wait, unless a sidecar exits first."""
+        task = asyncio.create_task(work)
+        try:
+            done, _ = await asyncio.wait([task, *self._sidecars], return_when=asyncio.FIRST_COMPLETED)
+            if task in done:
+                return task.result()
+            sidecar = done.pop()
+            problem = f"sidecar {self._sidecars[sidecar]} exited with code {sidecar.result()['ExitCode']}"
+            raise HandlerFailed(f"{problem}; a cluster would restart it, but a local run cannot")
+        finally:
+            task.cancel()
+
+    async def _record_end(self, container: Fields, started: Container, state: Fields, pod_volumes: PodVolumes) -> None:
+        name = container["name"]
+        log = self._output.logs[name]
+        log.finish()
+        if started.start_error:
+            self._output.terminated(name, state["ExitCode"], started.start_error.encode(), "StartError")
+            return
+        message = await pod_volumes.termination_message(container)
+        if state["ExitCode"] and not message and container.get("terminationMessagePolicy") == "FallbackToLogsOnError":
+            message = log.tail
+        self._output.terminated(name, state["ExitCode"], message, "OOMKilled" if state.get("OOMKilled") else "")
+
+    def _forget(self, container: Container) -> None:
+        self._started.remove(container)
+        self._node.running.discard(container)
+
+    async def stop(self) -> None:
+        """Stop the containers that are still running in reverse order, within one grace period."""
+        for task in self._sidecars:
+            task.cancel()
+        loop = asyncio.get_running_loop()
+        ends_at = loop.time() + self._pod["spec"].get("terminationGracePeriodSeconds", _DEFAULT_GRACE_S)
+        for container in reversed(self._started.copy()):
+            # A start that was in progress must not take effect after the stop.
+            await self._engine.settle()
+            await container.stop(max(0, round(ends_at - loop.time())))
+            self._forget(container)
+        for log in self._output.logs.values():
+            log.finish()
+
+    async def remove(self) -> None:
+        """Remove the containers and the volume. Whatever fails here is removed when the command ends."""
+        with contextlib.suppress(*connection.ERRORS):
+            await self._engine.settle()
+            for name in reversed(self._created):
+                await ownership.remove_container(self._engine, name, may_be_running=bool(self._started))
+            await ownership.remove_volume(self._engine, self._name)
+        self._node.running.difference_update(self._started)
+
+
+async def _probe_until_ready(container: Fields, started: Container) -> None:
+    probe = container["startupProbe"]
+    port = probe.get("tcpSocket", {}).get("port", 0)
+    if isinstance(port, str):
+        named = {one.get("name"): one.get("containerPort") for one in container.get("ports", ())}
+        port = named.get(port, 0)
+    await asyncio.sleep(probe.get("initialDelaySeconds", 0))
+    loop = asyncio.get_running_loop()
+    limit_s = probe.get("periodSeconds", 10) * probe.get("failureThreshold", 3)
+    give_up_at = loop.time() + limit_s
+    # Probing more often than the kubelet only shortens the wait.
+    while not await started.passes(probe, port):
+        if loop.time() > give_up_at:
+            problem = f"sidecar {container['name']} did not pass its startup probe within {limit_s} seconds"
+            raise HandlerFailed(f"{problem}; check its log, or raise failureThreshold")
+        await asyncio.sleep(0.25)

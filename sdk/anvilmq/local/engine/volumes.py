@@ -1,0 +1,181 @@
+"""Prepares the volumes of one pod, and finds the path that each of its mounts binds."""
+
+from __future__ import annotations
+
+import stat
+from collections.abc import Mapping
+from pathlib import Path, PurePosixPath
+from typing import Any, Final, NamedTuple
+
+from anvilmq.local import kubelet
+from anvilmq.local.bundle import Bundle
+from anvilmq.local.engine.archives import Entry, Files
+from anvilmq.local.engine.container_config import Mount
+from anvilmq.local.engine.workspaces import Volume
+from anvilmq.local.pod_output import MAX_MESSAGE_BYTES
+from anvilmq.manifests import pod_checks
+from anvilmq.manifests.inline import WORKSPACE_VOLUME
+from anvilmq.outcomes import HandlerFailed
+from anvilmq.pods.notes import Notes
+
+POD_MOUNT: Final = "/anvilmq-pod"
+WORKSPACE_MOUNT: Final = "/anvilmq-workspace"
+"""Where the container that is never started mounts the pod's own volume and the workspace."""
+WORKSPACE_FILES: Final = "files"
+"""The directory in the workspace's volume that the steps see. An upload cannot set the owner of the volume's root."""
+_SET_GROUP: Final = 0o2070
+
+Fields = Mapping[str, Any]
+
+
+class _Directory(NamedTuple):
+    """One volume of the pod.
+
+    Attributes:
+        source: Its path on the engine's machine.
+        mounted_at: Its path for `Files`, or None for a directory on this machine.
+        template: The mode and the group of a directory that a subPath creates.
+    """
+
+    source: str
+    mounted_at: str | None
+    template: Entry
+    is_read_only: bool = False
+
+
+class PodVolumes:
+    """The volumes of one pod.
+
+    Args:
+        files: Gives access to POD_MOUNT and WORKSPACE_MOUNT.
+        path: The directory of the pod's own volume on the engine's machine.
+    """
+
+    def __init__(self, pod: Fields, files: Files, path: str, notes: Notes) -> None:
+        self._pod = pod
+        self._files = files
+        self._path = path
+        self._notes = notes
+        self._fs_group: int | None = pod["spec"].get("securityContext", {}).get("fsGroup")
+        self._directories: dict[str, _Directory] = {}
+
+    async def prepare(self, bundle: Bundle, workspace: Volume | None, host_volumes: Mapping[str, Path]) -> None:
+        """Create the pod's directories and files. Raises Unresolved."""
+        # Other users of the engine's machine must not reach the Secrets below this directory.
+        entries = {"pod": Entry(0o700), "pod/volumes": Entry(0o755), "pod/messages": Entry(0o755)}
+        for _, container in pod_checks.containers(self._pod):
+            entries[f"pod/messages/{container['name']}"] = Entry(0o666, content=b"")
+        for volume in self._pod["spec"]["volumes"]:
+            name = volume["name"]
+            if name == WORKSPACE_VOLUME and workspace is not None:
+                await self._add_workspace(workspace)
+            elif name in host_volumes:
+                is_read_only = volume.get("persistentVolumeClaim", {}).get("readOnly", False)
+                self._directories[name] = _Directory(str(host_volumes[name]), None, Entry(0o755), is_read_only)
+            else:
+                entries |= self._add_own_volume(name, kubelet.files(volume, self._pod, bundle))
+        await self._files.upload(POD_MOUNT, entries)
+
+    def _add_own_volume(self, name: str, files: Mapping[str, kubelet.File] | None) -> dict[str, Entry]:
+        """Return the entries of a volume that has these files, or of an emptyDir."""
+        path = f"pod/volumes/{name}"
+        top = self._directory_entry(0o777 if files is None else 0o755)
+        self._directories[name] = _Directory(f"{self._path}/{path}", f"{POD_MOUNT}/{path}", top, files is not None)
+        entries = {path: top}
+        for relative, file in (files or {}).items():
+            for parent in reversed(PurePosixPath(relative).parents[:-1]):
+                entries[f"{path}/{parent}"] = top
+            mode = file.mode if self._fs_group is None else file.mode | 0o440
+            entries[f"{path}/{relative}"] = Entry(mode, top.group, file.content)
+        return entries
+
+    async def _add_workspace(self, workspace: Volume) -> None:
+        """Give the workspace the owner of a new disk, which only root or the fsGroup can write to."""
+        top = self._directory_entry(0o755)
+        mounted_at = f"{WORKSPACE_MOUNT}/{WORKSPACE_FILES}"
+        self._directories[WORKSPACE_VOLUME] = _Directory(f"{workspace.path}/{WORKSPACE_FILES}", mounted_at, top)
+        async with workspace.preparing:
+            if self._fs_group is not None and workspace.groups - {self._fs_group}:
+                self._notes.warn(
+                    f"a cluster would give the workspace's existing files to the group {self._fs_group}, but a local "
+                    "run cannot; use the same fsGroup in every step"
+                )
+            if self._fs_group not in workspace.groups:
+                if self._fs_group is not None or await self._files.file_type(mounted_at) is None:
+                    await self._files.upload(WORKSPACE_MOUNT, {WORKSPACE_FILES: top})
+                workspace.groups.add(self._fs_group)
+
+    def _directory_entry(self, mode: int) -> Entry:
+        return Entry(mode) if self._fs_group is None else Entry(mode | _SET_GROUP, self._fs_group)
+
+    def sources(self, container: Fields, *, only_sub_paths: bool) -> set[str]:
+        """Return the directories that a container can write to, or those in which it mounts a subPath."""
+        selected = set()
+        for mount in container["volumeMounts"]:
+            directory = self._directories[mount["name"]]
+            if only_sub_paths:
+                is_selected = bool(mount.get("subPath") or mount.get("subPathExpr"))
+            else:
+                is_selected = not mount.get("readOnly")
+            if is_selected and not directory.is_read_only:
+                selected.add(directory.source)
+        return selected
+
+    async def mounts(self, container: Fields, variables: Mapping[str, str]) -> list[Mount]:
+        """Return a container's mounts, and create the directory of each subPath. Raises HandlerFailed."""
+        message_path = container.get("terminationMessagePath") or "/dev/termination-log"
+        mounts = [Mount(f"{self._path}/pod/messages/{container['name']}", message_path, is_read_only=False)]
+        for mount in container["volumeMounts"]:
+            directory = self._directories[mount["name"]]
+            parts = _sub_path(container, mount, variables)
+            await self._check_sub_path(directory, parts, container)
+            is_read_only = directory.is_read_only or mount.get("readOnly", False)
+            target = str(PurePosixPath("/", mount["mountPath"]))
+            mounts.append(Mount("/".join((directory.source, *parts)), target, is_read_only))
+        return mounts
+
+    async def _check_sub_path(self, directory: _Directory, parts: tuple[str, ...], container: Fields) -> None:
+        """Create the missing parts of a subPath. The engine would follow a link in it on its own machine."""
+        for count in range(1, len(parts) + 1):
+            relative = "/".join(parts[:count])
+            file_type = await self._provide_part(directory, relative)
+            if file_type == stat.S_IFLNK:
+                problem = f"{relative!r} is a symbolic link"
+            elif file_type != stat.S_IFDIR and count < len(parts):
+                problem = f"{relative!r} is not a directory"
+            else:
+                continue
+            raise HandlerFailed(f"container {container['name']} cannot mount its subPath, because {problem}")
+
+    async def _provide_part(self, directory: _Directory, relative: str) -> int:
+        if directory.mounted_at is None:
+            path = Path(directory.source, relative)
+            if not (path.is_symlink() or path.exists()):  # noqa: ASYNC240 - these calls are brief
+                path.mkdir()  # noqa: ASYNC240
+            return stat.S_IFMT(path.lstat().st_mode)  # noqa: ASYNC240
+        file_type = await self._files.file_type(f"{directory.mounted_at}/{relative}")
+        if file_type is not None:
+            return file_type
+        parent, _, name = f"{directory.mounted_at}/{relative}".rpartition("/")
+        await self._files.upload(parent, {name: directory.template})
+        return stat.S_IFDIR
+
+    async def termination_message(self, container: Fields) -> bytes:
+        """Return as much of a container's termination message as the kubelet reads."""
+        return await self._files.read_end(f"{POD_MOUNT}/pod/messages/{container['name']}", MAX_MESSAGE_BYTES)
+
+
+def _sub_path(container: Fields, mount: Fields, variables: Mapping[str, str]) -> tuple[str, ...]:
+    text = mount.get("subPath", "")
+    problem = ""
+    if mount.get("subPathExpr"):
+        text = kubelet.expand(mount["subPathExpr"], variables)
+        for name in kubelet.variable_names(mount["subPathExpr"]):
+            if not variables.get(name):
+                problem = f"the variable {name} has no value"
+    path = PurePosixPath(text)
+    if path.is_absolute() or ".." in path.parts:
+        problem = f"{text!r} is absolute or contains '..'"
+    if problem:
+        raise HandlerFailed(f"container {container['name']} cannot mount its subPath, because {problem}")
+    return path.parts

@@ -1,0 +1,106 @@
+"""Keeps one volume for the workspace of each run."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any, Final
+
+import docker
+
+from anvilmq import errors
+from anvilmq.admin import Admin
+from anvilmq.local.engine.connection import Engine
+from anvilmq.local.engine.ownership import Owner, remove_volume
+from anvilmq.local.runner import Workspace
+from anvilmq.outcomes import HandlerFailed
+from anvilmq.pods import workspace as pod_workspace
+from anvilmq.pods.notes import parse_progress
+from anvilmq.tooling.paging import all_pages
+from anvilmq_proto.v1 import types_pb2
+from anvilmq_proto.v1.job_service_pb2 import GetJobRequest, JobFilter, ListJobsRequest
+
+_STORE: Final = "anvilmq.io/local-store"
+_KEEP_FAILED: Final = "anvilmq.io/keep-failed-seconds"
+
+
+class Volume:
+    """The volume of one workspace.
+
+    Attributes:
+        path: Its directory on the engine's machine.
+        groups: The fsGroup of each pod that has mounted it during this command, or None for a pod without one.
+        preparing: Held while a pod sets the owner of its top directory.
+    """
+
+    def __init__(self, name: str, path: str) -> None:
+        self.name = name
+        self.path = path
+        self.groups: set[int | None] = set()
+        self.preparing = asyncio.Lock()
+
+
+class Workspaces:
+    """Creates the volumes, and removes each when a cluster would.
+
+    Args:
+        store_id: Identifies a broker's data that outlives the command. The volumes then outlive it too.
+    """
+
+    def __init__(self, engine: Engine, owner: Owner, admin: Admin, store_id: str | None) -> None:
+        self._engine = engine
+        self._admin = admin
+        self._store_id = store_id or owner.id
+        self._labels = {_STORE: self._store_id} | ({} if store_id else owner.labels)
+        self._volumes: dict[str, Volume] = {}
+        self._lock = asyncio.Lock()
+
+    async def provide(self, workspace: Workspace) -> Volume:
+        """Return the volume of a workspace. Raises HandlerFailed if it lacks the files of a completed step."""
+        name = f"{pod_workspace.name(workspace.scope_id)}-{self._store_id}"
+        async with self._lock:
+            if name not in self._volumes:
+                try:
+                    details = await self._engine.call(self._engine.api.inspect_volume, name)
+                except docker.errors.NotFound:
+                    details = await self._create(name, workspace)
+                self._volumes[name] = Volume(name, details["Mountpoint"])
+        return self._volumes[name]
+
+    async def _create(self, name: str, workspace: Workspace) -> dict[str, Any]:
+        completed = JobFilter(flow_id=workspace.flow_id, states=[types_pb2.JOB_STATE_COMPLETED])
+        request = ListJobsRequest(filter=completed, view=types_pb2.JOB_VIEW_FULL, omit_payloads=True)
+        async for page in all_pages(request, lambda: self._admin.list_jobs(request)):
+            for job in page.jobs:
+                if parse_progress(job.progress_json).workspace == name:
+                    problem = f"the run's workspace was deleted with the files of step {job.node_key}"
+                    raise HandlerFailed(f"{problem}; start a new run, or retry from that step", permanent=True)
+        labels = {pod_workspace.SCOPE: workspace.scope_id, _KEEP_FAILED: str(workspace.keep_failed_s)}
+        details: dict[str, Any] = await self._engine.call(
+            self._engine.api.create_volume, name, labels=self._labels | labels
+        )
+        return details
+
+    async def remove_finished(self, now_ms: int) -> list[str]:
+        """Remove the volumes that are no longer needed, and return the names of the others."""
+        listing = await self._engine.call(self._engine.api.volumes, filters={"label": f"{_STORE}={self._store_id}"})
+        remaining = []
+        for details in listing["Volumes"] or ():
+            name = details["Name"]
+            async with self._lock:
+                if not await self._has_expired(details["Labels"], now_ms):
+                    remaining.append(name)
+                    continue
+                try:
+                    await remove_volume(self._engine, name)
+                except docker.errors.APIError:
+                    continue  # A container that is being removed still uses it, so a later call removes it.
+                self._volumes.pop(name, None)
+        return remaining
+
+    async def _has_expired(self, labels: Mapping[str, str], now_ms: int) -> bool:
+        try:
+            node = (await self._admin.get_job(GetJobRequest(job_id=labels[pod_workspace.SCOPE]))).job
+        except errors.NotFound:
+            return True
+        return pod_workspace.has_expired(node, int(labels[_KEEP_FAILED]), now_ms)

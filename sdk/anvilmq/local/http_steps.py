@@ -1,0 +1,51 @@
+"""Gives an HTTP handler the URL and the headers from its Secrets."""
+
+from __future__ import annotations
+
+import contextlib
+
+from anvilmq.context import Job
+from anvilmq.local import kubelet
+from anvilmq.local.bundle import SECRET, Bundle
+from anvilmq.local.stubs import StubRequest
+from anvilmq.pods.handlers import Http
+from anvilmq.runner import request_parts
+
+
+def secret_url(request: Http, bundle: Bundle) -> str | None:
+    """Return the URL from the request's Secret, or None if it does not use one. Raises Unresolved."""
+    if request.url_from is None:
+        return None
+    name = request.url_from.secret_name
+    try:
+        url = kubelet.data_of(bundle, SECRET, name).get("url", b"").decode("utf-8-sig").strip()
+        request_parts.check_url(url)
+    except ValueError:
+        raise kubelet.Unresolved(f"Secret {name} must have an HTTP or HTTPS URL as its key url") from None
+    return url
+
+
+def headers(request: Http, bundle: Bundle) -> dict[str, str]:
+    """Return the request's own headers, and those from its Secret. Raises Unresolved."""
+    merged = dict(request.headers)
+    if request.headers_from is not None:
+        entries = kubelet.data_of(bundle, SECRET, request.headers_from.secret_name)
+        merged |= {name: value.decode(errors="replace").strip() for name, value in entries.items()}
+    try:
+        for name, value in merged.items():
+            request_parts.check_header(name, value)
+    except ValueError as error:
+        raise kubelet.Unresolved(str(error)) from None
+    return merged
+
+
+def describe(request: Http, job: Job, payload: bytes, bundle: Bundle) -> StubRequest:
+    """Return the request that a stubbed step would have sent. It omits the values of missing Secrets."""
+    url = request.url
+    own_headers = request.headers
+    with contextlib.suppress(kubelet.Unresolved):
+        url = secret_url(request, bundle) or url
+    with contextlib.suppress(kubelet.Unresolved):
+        own_headers = headers(request, bundle)
+    all_headers = request_parts.headers_for(job, request.method, own_headers)
+    return StubRequest(request.method, url, all_headers, request_parts.body_for(job, request.method, payload))

@@ -1,0 +1,54 @@
+"""A temporary broker and a worker that run in the current process, in real time."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator
+
+from anvilmq._producer.client import Client
+from anvilmq._transport import settings
+from anvilmq._transport.clock import SystemClock
+from anvilmq._transport.iothread import InlineIo
+from anvilmq._transport.loopback import Loopback
+from anvilmq.admin import Admin
+from anvilmq.app import Anvil
+from anvilmq.worker import Worker
+
+
+class Broker:
+    """A broker that has no port and no files, so that nothing is left of it after a crash."""
+
+    def __init__(self, transport: Loopback) -> None:
+        self.admin = Admin(transport)
+        self.client = Client(settings.Settings(address="local:1"), InlineIo(SystemClock()), lambda: transport)
+        # An application that closes its app must not then reach a real broker.
+        self.client.outlives_app = True
+
+    def connect(self, app: Anvil) -> None:
+        """Let an app use this broker."""
+        app.use_client(self.client)
+
+
+class AppWorker(Worker):
+    """Ignores process isolation and outboxes, which could not reach a broker in this process."""
+
+    def _start_relays(self) -> None:
+        pass
+
+    def _create_processes(self, count: int) -> None:
+        return None
+
+
+@contextlib.asynccontextmanager
+async def broker() -> AsyncIterator[Broker]:
+    """Run a broker during the block."""
+    from anvilmq_broker.app import inproc
+
+    server = inproc.in_real_time()
+    await server.start()
+    try:
+        started = Broker(Loopback(server))
+        yield started
+        await started.client.close()
+    finally:
+        await server.stop()

@@ -1,0 +1,178 @@
+"""Works out the variables, the command and the files of a container, as the kubelet does."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+from anvilmq.local.bundle import CONFIG_MAP, SECRET, Bundle
+from anvilmq.manifests import pod_checks
+
+_VARIABLE: Final = re.compile(r"\$\$|\$\(([^)]*)\)")
+_MAP_ENTRY: Final = re.compile(r"metadata\.(labels|annotations)\['(.+)'\]")
+_ADDRESSES: Final = ("status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs")
+_DEFAULT_MODE: Final = 0o644
+
+Fields = Mapping[str, Any]
+
+
+class Unresolved(Exception):
+    """A pod needs something that the manifests lack. The message has a remedy, and never a Secret's value."""
+
+
+class File(NamedTuple):
+    """A file in a Secret, ConfigMap or downward API volume."""
+
+    content: bytes
+    mode: int
+
+
+def expand(text: str, variables: Mapping[str, str]) -> str:
+    """Replace each `$(NAME)` that is defined, and turn `$$` into `$`."""
+
+    def replacement(match: re.Match[str]) -> str:
+        if match[0] == "$$":
+            return "$"
+        return variables.get(match[1], match[0])
+
+    return _VARIABLE.sub(replacement, text)
+
+
+def variable_names(text: str) -> list[str]:
+    """Return the names of the variables that a text refers to."""
+    return [match[1] for match in _VARIABLE.finditer(text) if match[0] != "$$"]
+
+
+def variables(pod: Fields, container: Fields, bundle: Bundle, *, is_stubbed: bool = False) -> dict[str, str]:
+    """Return a container's variables. A stubbed one omits those that cannot be resolved. Raises Unresolved."""
+    values: dict[str, str] = {}
+    for item in (*container.get("envFrom", ()), *container.get("env", ())):
+        try:
+            values |= _variables_from(item, values, pod, container, bundle)
+        except Unresolved:
+            if not is_stubbed:
+                raise
+    return values
+
+
+def _variables_from(
+    item: Fields, earlier: Mapping[str, str], pod: Fields, container: Fields, bundle: Bundle
+) -> dict[str, str]:
+    """Return the variables that one entry of `env` or `envFrom` defines."""
+    if "name" not in item:
+        kind, field = (SECRET, "secretRef") if "secretRef" in item else (CONFIG_MAP, "configMapRef")
+        source = item.get(field, {})
+        entries = data_of(bundle, kind, source.get("name", ""), is_optional=source.get("optional", False))
+        return {item.get("prefix", "") + key: _as_text(value, key) for key, value in entries.items()}
+    name = item["name"]
+    value_from = item.get("valueFrom")
+    if value_from is None:
+        return {name: expand(item.get("value", ""), earlier)}
+    for kind, field in ((SECRET, "secretKeyRef"), (CONFIG_MAP, "configMapKeyRef")):
+        if field in value_from:
+            source = value_from[field]
+            value = _entry(bundle, kind, source.get("name", ""), source.get("key", ""), source.get("optional", False))
+            return {} if value is None else {name: _as_text(value, name)}
+    return {name: _downward_value(value_from, pod, container)}
+
+
+def files(volume: Fields, pod: Fields, bundle: Bundle) -> dict[str, File] | None:
+    """Return the files of a volume by their paths, or None if it is of a kind that pods write. Raises Unresolved."""
+    if "downwardAPI" in volume:
+        return _downward_files(volume["downwardAPI"], pod)
+    if "secret" in volume:
+        source = volume["secret"]
+        kind, name = SECRET, source.get("secretName", "")
+    elif "configMap" in volume:
+        source = volume["configMap"]
+        kind, name = CONFIG_MAP, source.get("name", "")
+    else:
+        return None
+    is_optional = source.get("optional", False)
+    mode = source.get("defaultMode", _DEFAULT_MODE)
+    if not source.get("items"):
+        return {key: File(value, mode) for key, value in data_of(bundle, kind, name, is_optional=is_optional).items()}
+    selected = {}
+    for item in source["items"]:
+        content = _entry(bundle, kind, name, item.get("key", ""), is_optional)
+        if content is not None:
+            selected[item["path"]] = File(content, item.get("mode", mode))
+    return selected
+
+
+def data_of(bundle: Bundle, kind: str, name: str, *, is_optional: bool = False) -> Mapping[str, bytes]:
+    """Return the entries of a Secret or a ConfigMap. Raises Unresolved."""
+    resource = bundle.find(kind, name)
+    if resource is not None:
+        return resource.spec
+    if is_optional:
+        return {}
+    raise Unresolved(f"the input has no {kind} named {name!r}; add a file that defines it, or stub the step")
+
+
+def _entry(bundle: Bundle, kind: str, name: str, key: str, is_optional: bool) -> bytes | None:
+    value = data_of(bundle, kind, name, is_optional=is_optional).get(key)
+    if value is None and not is_optional:
+        raise Unresolved(f"{kind} {name} has no key {key!r}; add it, or stub the step")
+    return value
+
+
+def _as_text(value: bytes, name: str) -> str:
+    try:
+        if b"\0" not in value:
+            return value.decode()
+    except UnicodeDecodeError:
+        pass
+    raise Unresolved(f"the value of {name} is binary, which a variable cannot hold; mount it as a file")
+
+
+def _downward_files(source: Fields, pod: Fields) -> dict[str, File]:
+    selected = {}
+    for item in source.get("items", ()):
+        name = item.get("resourceFieldRef", {}).get("containerName")
+        container = next((one for _, one in pod_checks.containers(pod) if one["name"] == name), {})
+        mode = item.get("mode", source.get("defaultMode", _DEFAULT_MODE))
+        selected[item["path"]] = File(_downward_value(item, pod, container).encode(), mode)
+    return selected
+
+
+def _downward_value(source: Fields, pod: Fields, container: Fields) -> str:
+    if "resourceFieldRef" in source:
+        return _resource_value(source["resourceFieldRef"], pod, container)
+    path = source.get("fieldRef", {}).get("fieldPath", "")
+    metadata = pod.get("metadata", {})
+    if match := _MAP_ENTRY.fullmatch(path):
+        return str(metadata.get(match[1], {}).get(match[2], ""))
+    field = path.removeprefix("metadata.")
+    if path in ("metadata.labels", "metadata.annotations"):
+        return "\n".join(f"{key}={_quoted(value)}" for key, value in sorted(metadata.get(field, {}).items()))
+    if path in ("metadata.name", "metadata.namespace", "metadata.uid"):
+        return str(metadata.get(field, ""))
+    if path == "spec.serviceAccountName":
+        return str(pod["spec"].get("serviceAccountName", "default"))
+    if path == "spec.nodeName":
+        return "localhost"
+    if path in _ADDRESSES:
+        return "127.0.0.1"
+    raise Unresolved(f"{path!r} is not a field that a pod can read; correct fieldPath")
+
+
+def _quoted(value: str) -> str:
+    escaped = value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n").replace("\t", "\\t")
+    return f'"{escaped}"'
+
+
+def _resource_value(reference: Fields, pod: Fields, container: Fields) -> str:
+    name = reference.get("containerName")
+    container = next((one for _, one in pod_checks.containers(pod) if one["name"] == name), container)
+    resources = container.get("resources", {})
+    bound, _, resource = reference.get("resource", "").partition(".")
+    quantity = resources.get("limits", {}).get(resource)
+    if bound == "requests":
+        quantity = resources.get("requests", {}).get(resource, quantity or 0)
+    if quantity is None:
+        raise Unresolved(f"resourceFieldRef reads {bound}.{resource}, which is not set; set it, or stub the step")
+    if "$(" in str(quantity):
+        return str(quantity)  # The template is being checked before its references have been replaced.
+    return str(pod_checks.amount(quantity, reference.get("divisor") or 1))

@@ -1,0 +1,88 @@
+"""Classifies the fields of a pod for a local run. A field that is not listed here is refused."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+APPLIED: Final[Mapping[str, str]] = {
+    "metadata": "name labels annotations",
+    "spec": "containers initContainers volumes securityContext restartPolicy terminationGracePeriodSeconds",
+    "spec.securityContext": "runAsUser runAsGroup runAsNonRoot fsGroup supplementalGroups",
+    "spec.volumes[]": "name emptyDir secret configMap downwardAPI persistentVolumeClaim hostPath",
+    "spec.volumes[].emptyDir": "",
+    "container": """name image imagePullPolicy command args workingDir env envFrom volumeMounts resources securityContext
+        restartPolicy startupProbe terminationMessagePath terminationMessagePolicy""",
+    "container.env[].valueFrom": "secretKeyRef configMapKeyRef fieldRef resourceFieldRef",
+    "container.volumeMounts[]": "name mountPath readOnly subPath subPathExpr",
+    "container.resources": "limits",
+    "container.resources.limits": "memory",
+    "container.securityContext": """runAsUser runAsGroup runAsNonRoot readOnlyRootFilesystem allowPrivilegeEscalation
+        capabilities""",
+    "container.securityContext.capabilities": "drop",
+    "container.startupProbe": "exec tcpSocket initialDelaySeconds periodSeconds timeoutSeconds failureThreshold",
+    "container.startupProbe.tcpSocket": "port",
+}
+"""For each object, the fields that work as they do in Kubernetes. An object that has no entry is applied whole."""
+IGNORED: Final[Mapping[str, str]] = {
+    "spec": """affinity nodeName nodeSelector tolerations topologySpreadConstraints priority priorityClassName
+        preemptionPolicy schedulerName os runtimeClassName imagePullSecrets serviceAccountName serviceAccount
+        automountServiceAccountToken enableServiceLinks dnsPolicy""",
+    "spec.securityContext": "seccompProfile appArmorProfile seLinuxOptions fsGroupChangePolicy",
+    "spec.volumes[].emptyDir": "medium sizeLimit",
+    "container": "ports livenessProbe readinessProbe resizePolicy",
+    "container.resources": "requests",
+    "container.resources.limits": "cpu ephemeral-storage",
+    "container.securityContext": "seccompProfile appArmorProfile seLinuxOptions",
+    "container.startupProbe": "successThreshold",
+}
+"""The fields that only a cluster can apply, and without which a pod still does the same work."""
+_CONTAINERS: Final = ("spec.containers[]", "spec.initContainers[]")
+_HARMLESS: Final[tuple[object, ...]] = (False, "", [], {}, "None", "Default")
+"""The values with which a refused field, such as `privileged`, asks for nothing."""
+
+
+class Unapplied(NamedTuple):
+    """A field that a local run does not apply.
+
+    Attributes:
+        path: Its path in the pod.
+        name: Its name, with that of its parent if the name alone is not clear.
+    """
+
+    path: str
+    name: str
+    is_refused: bool
+
+
+def unapplied(pod: Mapping[str, Any]) -> Iterator[Unapplied]:
+    """Yield the ignored and the refused fields of a valid pod template."""
+    for field, value in pod.items():
+        yield from _walk(value, field, field)
+
+
+def _walk(value: Any, kind: str, path: str) -> Iterator[Unapplied]:
+    if kind in _CONTAINERS:
+        kind = "container"
+    if isinstance(value, list):
+        for index, item in enumerate(value):
+            if isinstance(item, dict):
+                yield from _walk(item, f"{kind}[]", f"{path}[{item.get('name', index)}]")
+    elif isinstance(value, dict):
+        for field, item in value.items():
+            if kind not in APPLIED or field in APPLIED[kind].split():
+                yield from _walk(item, f"{kind}.{field}", f"{path}.{field}")
+            elif field in IGNORED.get(kind, "").split():
+                name = f"limits.{field}" if kind.endswith("limits") else field
+                yield Unapplied(f"{path}.{field}", name, is_refused=False)
+            elif not _asks_for_nothing(kind, field, item):
+                yield Unapplied(f"{path}.{field}", field, is_refused=True)
+
+
+def _asks_for_nothing(kind: str, field: str, value: Any) -> bool:
+    # An empty source still selects a type of volume, and only hostUsers is true by default.
+    if kind == "spec.volumes[]":
+        return False
+    if field == "hostUsers":
+        return value is True
+    return any(type(value) is type(harmless) and value == harmless for harmless in _HARMLESS)

@@ -1,0 +1,145 @@
+"""Collects what a pod leaves behind, in the form in which the rules for results and failures read it."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any, Final
+
+import msgspec
+
+from anvilmq.context import MAX_LINE_BYTES, Job
+from anvilmq.pods import pod_status, results
+from anvilmq.pods.attempt import RESULT_FROM
+from anvilmq.pods.handlers import Handler
+from anvilmq.pods.notes import Notes
+from anvilmq.runner import output
+from anvilmq_common.jobs import MAX_RESULT_BYTES
+
+MAX_MESSAGE_BYTES: Final = 4 << 10
+"""The kubelet reads this much from the end of a termination message."""
+_FALLBACK_LINES: Final = 80
+_FALLBACK_BYTES: Final = 2 << 10
+
+
+class ContainerLog:
+    """Copies one container's output to the job's log, and remembers its end."""
+
+    def __init__(self, writer: output.LogWriter, prefix: str) -> None:
+        self.last_line: bytes | None = None
+        self._writer = writer
+        self._prefix = prefix.encode()
+        self._splitter = output.LineSplitter(MAX_RESULT_BYTES + 1)
+        self._lengths: deque[int] = deque(maxlen=results.TAIL_LINES)
+        self._tail: deque[bytes] = deque(maxlen=_FALLBACK_LINES)
+
+    def feed(self, chunk: bytes) -> None:
+        """Add a chunk of output."""
+        self._add(self._splitter.feed(chunk))
+
+    def finish(self) -> None:
+        """Add the last line, if no newline ended it."""
+        self._add(self._splitter.finish())
+        self._writer.flush()
+
+    @property
+    def longest_earlier(self) -> int:
+        """The length of the longest line among those shortly before the last one."""
+        return max(list(self._lengths)[:-1], default=0)
+
+    @property
+    def tail(self) -> bytes:
+        """The end of the output, which can stand in for the termination message of a failed container."""
+        return b"".join(line + b"\n" for line in self._tail)[-_FALLBACK_BYTES:]
+
+    def _add(self, lines: list[bytes]) -> None:
+        if not lines:
+            return
+        self.last_line = lines[-1]
+        self._lengths.extend(map(len, lines))
+        self._tail.extend(line[-_FALLBACK_BYTES:] for line in lines)
+        self._writer.write(self._prefix + line[:MAX_LINE_BYTES] for line in lines)
+
+
+class PodOutput:
+    """The logs and the terminated states of one pod's containers."""
+
+    def __init__(self, pod: dict[str, Any], job: Job, notes: Notes) -> None:
+        self.pod = pod
+        self.notes = notes
+        self._job = job
+        self._writer = output.LogWriter(job)
+        self._statuses: list[dict[str, Any]] = []
+        containers = [*pod["spec"].get("initContainers", ()), *pod["spec"]["containers"]]
+        self.logs = {
+            container["name"]: ContainerLog(self._writer, f"[{container['name']}] " if containers[1:] else "")
+            for container in containers
+        }
+
+    def terminated(self, container: str, exit_code: int, message: bytes, reason: str = "") -> None:
+        """Record the end of a container. Its message is cut as the kubelet cuts it."""
+        message = message[-MAX_MESSAGE_BYTES:][: pod_status.message_limit(self.pod)]
+        ended = {
+            "exitCode": exit_code,
+            "reason": reason or ("Error" if exit_code else "Completed"),
+            "message": message.decode(errors="replace"),
+        }
+        self._statuses.append({"name": container, "state": {"terminated": ended}})
+
+    def result(self, handler: Handler) -> object:
+        """Return the result of a pod that has ended. Raises HandlerFailed if it has failed."""
+        has_failed = any(status["state"]["terminated"]["exitCode"] for status in self._statuses)
+        status = {"phase": "Failed" if has_failed else "Succeeded", "containerStatuses": self._statuses}
+        pod = {**self.pod, "status": status}
+        if has_failed:
+            raise pod_status.failure([pod]).as_error(handler, self._writer.last_line)
+        container = pod_status.main_containers(pod)[0]
+        source = pod["metadata"]["labels"].get(RESULT_FROM)
+        log = self.logs[container]
+        results.warn_of_killed_processes(pod, self.notes)
+        try:
+            if source not in results.FROM_LOG:
+                return results.from_message(self._job, pod, container, source)
+            if log.last_line is None:
+                raise results.empty_log(pod["metadata"]["name"])
+            line = log.last_line.removesuffix(b"\r")
+            return results.from_last_line(self.notes, pod, line, log.longest_earlier, source)
+        except results.Unusable as error:
+            return output.unavailable(self._job, str(error))
+
+    def simulate_success(self, result: object) -> None:
+        """Write a stub's result where the pod's first container would write it. Raises TypeError if it cannot."""
+        container = pod_status.main_containers(self.pod)[0]
+        source = self.pod["metadata"]["labels"].get(RESULT_FROM)
+        message = b""
+        if source == "Fields":
+            message = _as_fields({} if result is None else result)
+        elif source == "LastLineText":
+            if not isinstance(result, str | None) or "\n" in (result or ""):
+                raise TypeError("the step has resultFrom: LastLineText, so its result must be one line of text")
+            self.logs[container].feed(f"{result or ''}\n".encode())
+        elif source == "LastLine":
+            self.logs[container].feed(msgspec.json.encode(result) + b"\n")
+        elif result is not None:
+            message = msgspec.json.encode(result)
+        self.logs[container].finish()
+        self.terminated(container, 0, message)
+
+    def simulate_failure(self, error: str, exit_code: int) -> None:
+        """Let the pod's first container print an error and exit."""
+        container = pod_status.main_containers(self.pod)[0]
+        self.logs[container].feed(error.encode())
+        self.logs[container].finish()
+        self.terminated(container, exit_code, b"")
+
+
+def _as_fields(result: object) -> bytes:
+    fields = msgspec.json.decode(msgspec.json.encode(result))
+    if not isinstance(fields, dict):
+        raise TypeError('the step has resultFrom: Fields, so its result must be an object, such as {"rows": 3}')
+    lines = []
+    for name, value in fields.items():
+        if isinstance(value, str) and value.isprintable():
+            lines.append(f"{name}={value}\n".encode())
+        else:
+            lines.append(f"{name}:=".encode() + msgspec.json.encode(value) + b"\n")
+    return b"".join(lines)

@@ -1,0 +1,100 @@
+"""Divides the jobs of the manifests between the local runner and the user's app."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import timedelta
+from typing import Any, Final
+
+from anvilmq.app import Anvil
+from anvilmq.context import Job
+from anvilmq.jobs import JobDef, Registry
+from anvilmq.local.runner import Runner
+from anvilmq.local.steps import DefinedHandler, Step, Target
+from anvilmq.local.stubs import Stubs
+from anvilmq.runner import catch_all
+from anvilmq.worker import MAX_QUEUES, Pool
+
+CONCURRENCY: Final = 100
+"""The number of jobs that run at once, which is the default of a cluster's runner for each queue."""
+
+
+def define_handlers(app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedHandler | None]) -> None:
+    """Let the runner's own app run these jobs. A job without a handler needs a stub."""
+    for (queue, name), defined in handlers.items():
+        options: dict[str, Any] = {}
+        if defined is not None:
+            timeout_s = defined.handler.attempt_timeout_seconds
+            options["max_attempts"] = defined.handler.max_attempts
+            options["attempt_timeout"] = timedelta(seconds=timeout_s) if timeout_s else None
+        app.job(queue=queue, name=name, **options)(_handler(runner, defined))
+
+
+def pools(app: Anvil, concurrency: int) -> list[Pool]:
+    """Return pools that serve all the queues of the runner's app."""
+    queues = tuple(dict.fromkeys(job.queue for job in app.registry))
+    return [Pool(queues[first : first + MAX_QUEUES], concurrency) for first in range(0, len(queues), MAX_QUEUES)]
+
+
+def runner_jobs(
+    handlers: Mapping[Target, DefinedHandler], worker_steps: Sequence[Step], app: Anvil | None
+) -> dict[Target, DefinedHandler | None]:
+    """Return the jobs that the runner's app takes: its handlers, and the steps in queues that the user's app lacks."""
+    served = set() if app is None else {job.queue for job in app.registry}
+    jobs: dict[Target, DefinedHandler | None] = dict(handlers)
+    for step in worker_steps:
+        if step.target is not None and step.target[0] not in served:
+            jobs[step.target] = None
+    return jobs
+
+
+def check_shared_handlers(app: Anvil, steps: Sequence[Step], stubs: Stubs) -> None:
+    """Raise ValueError if only some of the jobs of one Python handler have a stub."""
+    touched = {step.target for step in steps if step.target and stubs.touches(step)}
+    for step in steps:
+        if step.target in touched and app.registry.find(*step.target) and not stubs.covers(step):
+            handler = "/".join(step.target)
+            raise ValueError(f"a stub replaces the handler {handler} for all its jobs; also stub step {step.path}")
+
+
+def with_stubs(app: Anvil, runner: Runner, steps: Sequence[Step], stubs: Stubs) -> Anvil:
+    """Return a view of the user's app, in which the runner takes the steps that are stubbed or have no handler.
+
+    The view keeps the app's current connection, so connect the app first.
+    """
+    view = copy.copy(app)
+    view.registry = _StubbedRegistry(app, runner, steps, stubs)
+    return view
+
+
+class _StubbedRegistry(Registry):
+    def __init__(self, app: Anvil, runner: Runner, steps: Sequence[Step], stubs: Stubs) -> None:
+        super().__init__()
+        self._app = app
+        self._runner = runner
+        self._steps = steps
+        self._stubs = stubs
+
+    def __iter__(self) -> Iterator[JobDef[Any, Any]]:
+        return iter(self._app.registry)
+
+    def __len__(self) -> int:
+        return len(self._app.registry)
+
+    def get(self, queue: str, name: str) -> JobDef[Any, Any] | None:
+        return self._app.registry.get(queue, name)
+
+    def find(self, queue: str, name: str) -> JobDef[Any, Any] | None:
+        own = self._app.registry.find(queue, name)
+        steps = [step for step in self._steps if step.target == (queue, name)]
+        if not steps or (own is not None and not any(map(self._stubs.touches, steps))):
+            return own
+        return JobDef(self._app, queue, name, {}, _handler(self._runner, None), ())
+
+
+def _handler(runner: Runner, defined: DefinedHandler | None) -> catch_all.Handler:
+    async def run(job: Job, payload: bytes) -> object:
+        return await runner.run(defined, job, payload)
+
+    return run

@@ -1,0 +1,314 @@
+"""Runs the jobs of pod and HTTP handlers with a stub, a container engine or a real request."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import itertools
+import uuid
+from collections.abc import Awaitable, Callable, Hashable, Mapping
+from typing import Any, Final, NamedTuple, Protocol
+
+import msgspec
+
+from anvilmq.app import Anvil
+from anvilmq.context import Job
+from anvilmq.local import http_steps, kubelet
+from anvilmq.local.bundle import Bundle
+from anvilmq.local.pod_output import PodOutput
+from anvilmq.local.steps import DefinedHandler
+from anvilmq.local.stubs import Stub, StubCall, StubFailed, Stubs
+from anvilmq.manifests import pod_references
+from anvilmq.manifests.resources import FLOW_TEMPLATE, Malformed
+from anvilmq.outcomes import HandlerFailed, HandlerRemoved
+from anvilmq.pods import delivery, lineage, workspace, workspace_scope
+from anvilmq.pods.attempt import JOB_NAME, AttemptId
+from anvilmq.pods.deadline import Deadline, pod_ran_out_of_time
+from anvilmq.pods.handlers import MANAGED_POOL, Handler, Http, Pool
+from anvilmq.pods.lineage import Lineage
+from anvilmq.pods.notes import Notes
+from anvilmq.runner.output import ResultBuffer
+from anvilmq.tooling.connection import Clock
+from anvilmq_proto.v1 import types_pb2
+from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_FOR_EACH, GetFlowResponse
+from anvilmq_proto.v1.job_service_pb2 import GetJobRequest, GetJobResponse
+
+_POD_SUFFIX: Final = "local"
+"""Takes the place of the five random characters at the end of a pod's name."""
+
+
+class Workspace(NamedTuple):
+    """The volume of a flow or of a private nested run."""
+
+    flow_id: str
+    scope_id: str
+    keep_failed_s: int
+
+
+class Containers(Protocol):
+    """Runs pods."""
+
+    async def run(self, output: PodOutput, workspace: Workspace | None, timeout_s: int | None) -> None:
+        """Run `output.pod` until it has ended. Raises Unresolved, HandlerFailed, or TimeoutError after the timeout."""
+
+
+class Listener:
+    """Receives what happens to the steps. The default methods do nothing."""
+
+    def started(self, job: Job) -> None:
+        """Handle the start of an attempt."""
+
+    def logged(self, step: str, line: str, level: str) -> None:
+        """Handle a line of a job's log."""
+
+    def rendered(self, step: str, pod: Mapping[str, Any]) -> None:
+        """Handle a pod that is about to run."""
+
+    def failed(self, step: str, job: Job, error: HandlerFailed) -> None:
+        """Handle the failure of an attempt."""
+
+    def cannot_run(self, error: Exception) -> None:
+        """Handle a mistake in the stubs or the input, which is not a failure of the step itself."""
+
+
+class _EchoingJob(Job):
+    """A job that also passes each line of its log to a function."""
+
+    __slots__ = ("_echo",)
+
+    def __init__(self, job: Job, echo: Callable[[str, str], None]) -> None:
+        super().__init__(job._attempt)  # noqa: SLF001
+        self._echo = echo
+
+    def log(self, line: str, *, level: str = "info") -> None:
+        super().log(line, level=level)
+        self._echo(line, level)
+
+
+class _Attempt(NamedTuple):
+    job: Job
+    payload: bytes
+    path: str
+    nodes: Lineage
+    stub: Stub | None
+
+
+class Runner:
+    """Runs one attempt at a time for each call of `run`.
+
+    Args:
+        app: An app that is connected to the broker.
+        containers: The container engine, if there is one.
+        is_isolated: Whether requests need a stub too, as they do in a test.
+    """
+
+    def __init__(
+        self,
+        app: Anvil,
+        bundle: Bundle,
+        stubs: Stubs,
+        clock: Clock,
+        listener: Listener,
+        containers: Containers | None = None,
+        *,
+        is_isolated: bool = False,
+    ) -> None:
+        self._app = app
+        self._bundle = bundle
+        self._stubs = stubs
+        self._clock = clock
+        self._listener = listener
+        self._containers = containers
+        self._is_isolated = is_isolated
+
+    async def run(self, defined: DefinedHandler | None, job: Job, payload: bytes) -> object:
+        """Return the result of a job. One that has no handler in the manifests needs a stub. Raises HandlerFailed."""
+        self._listener.started(job)
+        nodes: Lineage = ()
+        if job.flow_id:
+            nodes = await lineage.fetch(self._app, _read, job.flow_id, job.id)
+        path, path_without_items = _paths(job, nodes)
+        job = _EchoingJob(job, functools.partial(self._listener.logged, path))
+        attempt = _Attempt(job, payload, path, nodes, self._stubs.find(path, path_without_items, job.name))
+        try:
+            if defined is None:
+                return await self._run_stub(attempt, self._require_stub(attempt), _call(attempt))
+            if defined.handler.http is not None:
+                return await self._send(attempt, defined.handler.http)
+            return await self._run_pod(attempt, defined)
+        except kubelet.Unresolved as error:
+            failure = self._stop(RuntimeError(f"step {path} cannot run: {error}"))
+        except HandlerFailed as error:
+            failure = error
+        except asyncio.CancelledError:
+            self._listener.logged(path, f"attempt {job.attempt} was stopped ({job.cause})", "warning")
+            raise
+        self._listener.failed(path, job, failure)
+        raise failure
+
+    def _stop(self, error: Exception) -> HandlerFailed:
+        """Report a mistake, and return an error that fails the run even if the step is optional."""
+        self._listener.cannot_run(error)
+        return HandlerRemoved(str(error), permanent=True)
+
+    def _require_stub(self, attempt: _Attempt) -> Stub:
+        if attempt.stub is None:
+            remedy = f"call env.stub({attempt.path!r}) before it starts" if self._is_isolated else "add one with --stub"
+            raise self._stop(RuntimeError(f"step {attempt.path} has no stub; {remedy}"))
+        return attempt.stub
+
+    async def _answer(self, stub: Stub, call: StubCall, timeout_s: int | None = None) -> object:
+        """Return a stub's result after its duration. Raises StubFailed or TimeoutError."""
+        stub.calls.append(call)
+        if timeout_s is not None and stub.duration_s > timeout_s:
+            await self._clock.sleep(timeout_s)
+            raise TimeoutError
+        await self._clock.sleep(stub.duration_s)
+        try:
+            return await stub.answer(call)
+        except AssertionError as error:
+            raise self._stop(error) from None
+
+    async def _run_stub(self, attempt: _Attempt, stub: Stub, call: StubCall) -> object:
+        try:
+            return await self._answer(stub, call)
+        except StubFailed as error:
+            raise HandlerFailed(f"the stub of step {attempt.path} failed: {error}") from None
+
+    async def _send(self, attempt: _Attempt, request: Http) -> object:
+        if attempt.stub is not None or self._is_isolated:
+            described = http_steps.describe(request, attempt.job, attempt.payload, self._bundle)
+            result = await self._run_stub(attempt, self._require_stub(attempt), _call(attempt, request=described))
+            body = ResultBuffer()
+            body.feed(b"" if result is None else msgspec.json.encode(result))
+            return body.result(attempt.job)
+        from anvilmq.runner.request import HttpHandler
+
+        secret_url = http_steps.secret_url(request, self._bundle)
+        headers = http_steps.headers(request, self._bundle)
+        sender = HttpHandler(
+            request.url if secret_url is None else lambda: secret_url,
+            lambda: headers,
+            hold=lambda name, duration: self._app.queue(name).rate_limit_for(duration),
+            method=request.method,
+            retry_statuses=request.retry_statuses,
+        )
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(sender.close)
+            return await sender.run(attempt.job, attempt.payload)
+
+    async def _run_pod(self, attempt: _Attempt, defined: DefinedHandler) -> object:
+        job = attempt.job
+        notes = Notes(job)
+        request = GetJobRequest(job_id=job.id, view=types_pb2.JOB_VIEW_FULL)
+        stored = (await self._app.client.call(GetJobResponse, request)).job
+        deadline = Deadline(defined.handler.active_deadline_seconds, job, notes, self._clock.now_ms)
+        deadline.resume(stored)
+        try:
+            timeout_s = deadline.pod_timeout_s()
+            output = PodOutput(_render(attempt, defined, stored, notes, timeout_s), job, notes)
+            volume = await self._attach_workspace(attempt, defined.handler, output.pod)
+            self._listener.rendered(attempt.path, output.pod)
+            deadline.start()
+            try:
+                if attempt.stub is not None or self._containers is None:
+                    await self._simulate_pod(attempt, output, timeout_s)
+                else:
+                    await self._containers.run(output, volume, timeout_s)
+            except TimeoutError:
+                raise pod_ran_out_of_time("") from None
+            return output.result(defined.handler)
+        except HandlerFailed as error:
+            if not deadline.can_prevent_retry(error):
+                raise
+            raise deadline.final_error(error, stored.policy.backoff) from None
+
+    async def _attach_workspace(self, attempt: _Attempt, handler: Handler, pod: dict[str, Any]) -> Workspace | None:
+        if handler.workspace is None:
+            return None
+        if not attempt.job.flow_id:
+            raise HandlerFailed("a pod with a workspace runs only in a flow; run its template", permanent=True)
+        scope = await workspace_scope.find(self._find_template, self._app, handler, attempt.nodes)
+        settings = scope.sized.workspace
+        try:
+            is_shared = settings.access_mode == workspace.SHARED
+            workspace.mount(pod, scope.id, handler.workspace.mount_path, is_shared=is_shared)
+        except Malformed as error:
+            raise HandlerFailed(str(error), permanent=True) from None
+        return Workspace(attempt.job.flow_id, scope.id, settings.keep_failed_seconds)
+
+    async def _find_template(self, name: str) -> dict[str, Any] | None:
+        template = self._bundle.find(FLOW_TEMPLATE, name)
+        return None if template is None else {"metadata": {"name": name}, "spec": template.spec}
+
+    async def _simulate_pod(self, attempt: _Attempt, output: PodOutput, timeout_s: int | None) -> None:
+        stub = self._require_stub(attempt)
+        container = output.pod["spec"]["containers"][0]
+        variables = kubelet.variables(output.pod, container, self._bundle, is_stubbed=True)
+        words = [*container.get("command", ()), *container.get("args", ())]
+        command = [kubelet.expand(word, variables) for word in words]
+        call = _call(attempt, env=variables, command=command, pod=output.pod)
+        try:
+            output.simulate_success(await self._answer(stub, call, timeout_s))
+        except StubFailed as error:
+            output.simulate_failure(str(error), stub.exit_code)
+        except TypeError as error:
+            raise self._stop(TypeError(f"the stub of step {attempt.path} has an unusable result: {error}")) from None
+
+
+async def _read(
+    key: Hashable,  # noqa: ARG001 - local attempts do not share their reads
+    call: Callable[[], Awaitable[GetFlowResponse]],
+    *,
+    since: float | None,  # noqa: ARG001
+) -> GetFlowResponse:
+    return await call()
+
+
+def _paths(job: Job, nodes: Lineage) -> tuple[str, str]:
+    """Return the path of a job's step, with and without the indexes of items."""
+    keys = []
+    names = []
+    for parent, node in itertools.pairwise(nodes):
+        keys.append(node.root.job.node_key)
+        if parent.root.step.kind != STEP_KIND_FOR_EACH:
+            names.append(node.root.job.node_key)
+    return ".".join(keys) or job.name, ".".join(names) or job.name
+
+
+def _call(attempt: _Attempt, **fields: Any) -> StubCall:
+    text, _ = pod_references.detach(attempt.payload.decode(errors="replace"))
+    try:
+        data = msgspec.json.decode(text or "null")
+    except msgspec.DecodeError:
+        data = attempt.payload
+    return StubCall(attempt.path, attempt.job.attempt, data, **fields)
+
+
+def _render(
+    attempt: _Attempt, defined: DefinedHandler, stored: types_pb2.Job, notes: Notes, timeout_s: int | None
+) -> dict[str, Any]:
+    """Render the attempt's Job, and return the pod that the Job controller would create from it."""
+    pool_name = MANAGED_POOL if defined.handler.owner else defined.resource.name
+    pool = Pool(defined.resource.namespace or "default", pool_name, "local")
+    rendered = delivery.render(
+        pool,
+        defined.handler,
+        attempt.job,
+        attempt.payload,
+        attempt_id=AttemptId(attempt.job.id, attempt.job.attempt, stored.starts_before_retry),
+        nodes=attempt.nodes,
+        notes=notes,
+        timeout_s=timeout_s,
+        store_labels={},
+    )
+    job_name = rendered["metadata"]["name"]
+    template = rendered["spec"]["template"]
+    metadata = template["metadata"] | {
+        "name": f"{f'{job_name}-'[: 63 - len(_POD_SUFFIX)]}{_POD_SUFFIX}",
+        "namespace": pool.namespace,
+        "uid": str(uuid.uuid5(uuid.NAMESPACE_OID, job_name)),
+    }
+    metadata["labels"] |= {JOB_NAME: job_name, "job-name": job_name}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]}

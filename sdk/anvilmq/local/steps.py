@@ -1,0 +1,144 @@
+"""Lists the jobs that a run can contain, and finds the handler of each in the manifests."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from anvilmq.local.bundle import Bundle, Resource
+from anvilmq.manifests import inline, pod_checks, resources, schema
+from anvilmq.manifests.resources import FLOW_RUN, FLOW_TEMPLATE, JOB_SCHEDULER, WORKER_POOL
+from anvilmq.pods.handlers import Handler, with_queues
+
+Target = tuple[str, str]
+"""The queue and the name of a job."""
+
+
+class DefinedHandler(NamedTuple):
+    """A pod or HTTP handler, with the resource and the path of the job or handler that defines it."""
+
+    handler: Handler
+    resource: Resource
+    field: str
+
+
+class Step(NamedTuple):
+    """A step of a run, or the job of a scheduler.
+
+    Attributes:
+        path: The names of the enclosing steps and its own, without the indexes of items.
+        target: Its job, or None for an approval or a nested template.
+        field: Its path in the resource.
+    """
+
+    path: str
+    target: Target | None
+    resource: Resource
+    field: str
+    is_approval: bool = False
+
+
+def handlers(bundle: Bundle) -> dict[Target, DefinedHandler]:
+    """Return the handlers inside schedulers, templates and pools. Raises ManifestError."""
+    defined = {}
+    for resource in bundle.of(WORKER_POOL, JOB_SCHEDULER, FLOW_TEMPLATE):
+        jobs = pod_checks.jobs(resource.kind, resource.spec)
+        fields = [field for field, job in jobs if "pod" in job or "http" in job]
+        try:
+            for field, handler in zip(fields, _handlers_in(resource), strict=True):
+                for queue in handler.queues:
+                    defined[queue, handler.name] = DefinedHandler(handler, resource, f"spec.{field}")
+        except ValueError as error:
+            raise resource.error(f"spec.handlers: {error}") from None
+    return defined
+
+
+def _handlers_in(resource: Resource) -> list[Handler]:
+    if resource.kind != WORKER_POOL:
+        owner = {"kind": resource.kind, "name": resource.name, "uid": "local"}
+        items = inline.handlers(resource.kind, resource.name, resource.spec)
+        return [_parse(item | {"owner": owner}) for item in items]
+    items_in_pool = resource.spec.get("handlers", ())
+    if any(("pod" in item) == ("http" in item) for item in items_in_pool):
+        raise ValueError("each handler needs exactly one of pod and http")
+    return with_queues([_parse(item) for item in items_in_pool], tuple(resource.spec["queues"]))
+
+
+def _parse(item: Mapping[str, Any]) -> Handler:
+    if "pod" in item:
+        item = {**item, "pod": schema.check(item["pod"], schema.POD, "pod")}
+    return resources.parse(item, Handler)
+
+
+def template_of(bundle: Bundle, entry: Resource) -> Resource | None:
+    """Return the template that a resource runs, or None for a scheduler that adds a job. Raises ManifestError."""
+    if entry.kind == FLOW_RUN:
+        return bundle.template(entry.spec["templateRef"]["name"], entry, "spec.templateRef.name")
+    if entry.kind == JOB_SCHEDULER and "flow" in entry.spec:
+        return bundle.template(entry.spec["flow"]["templateRef"]["name"], entry, "spec.flow.templateRef.name")
+    return entry if entry.kind == FLOW_TEMPLATE else None
+
+
+def nested_templates(bundle: Bundle, template: Resource) -> Iterator[Resource]:
+    """Yield the templates that a template's own steps run. Raises ManifestError."""
+    for field, step in _own_steps(template):
+        if "template" in step:
+            yield bundle.template(step["template"]["name"], template, f"{field}.template.name")
+
+
+def reachable(bundle: Bundle, entry: Resource) -> list[Step]:
+    """Return every step that a run of a template, a FlowRun or a scheduler can contain. Raises ManifestError."""
+    template = template_of(bundle, entry)
+    if template is not None:
+        return list(_steps_in(bundle, template, "", ()))
+    job = entry.spec["jobTemplate"]
+    target = _target(job, (inline.scheduler_queue(entry.name), entry.name))
+    return [Step(target[1], target, entry, "spec.jobTemplate")]
+
+
+def everything(bundle: Bundle) -> list[Step]:
+    """Return the steps of every template, and the jobs of every scheduler and pool. Raises ManifestError."""
+    listed = []
+    for resource in bundle.of(FLOW_TEMPLATE, JOB_SCHEDULER, FLOW_RUN):
+        if resource.kind == FLOW_TEMPLATE or template_of(bundle, resource) is None:
+            listed += reachable(bundle, resource)
+    targets = {step.target for step in listed}
+    for target, defined in handlers(bundle).items():
+        if target not in targets:
+            listed.append(Step(target[1], target, defined.resource, defined.field))
+    return listed
+
+
+def _steps_in(bundle: Bundle, template: Resource, prefix: str, outer: tuple[str, ...]) -> Iterator[Step]:
+    if template.name in outer:
+        raise template.error("spec.steps: the template runs itself; remove the step that does so")
+    for field, step in _own_steps(template):
+        path = prefix + step["name"]
+        target = None
+        if "job" in step:
+            target = _target(step["job"], inline.step_target(template.name, step["name"]))
+        yield Step(path, target, template, field, is_approval="signal" in step)
+        if "template" in step:
+            nested = bundle.template(step["template"]["name"], template, f"{field}.template.name")
+            yield from _steps_in(bundle, nested, f"{path}.", (*outer, template.name))
+    yield from _nodes_in(template, prefix)
+
+
+def _nodes_in(template: Resource, prefix: str) -> Iterator[Step]:
+    """Yield the nodes of a tree. The paths of its children omit the root, unless the tree is nested."""
+    prefixes: dict[str, str] = {}
+    for index, node in enumerate(template.spec.get("nodes", ())):
+        path = prefixes.get(node.get("parent"), prefix) + node["name"]
+        is_root = index == 0 and not prefix
+        prefixes[node["name"]] = "" if is_root else f"{path}."
+        yield Step(path, (node["job"]["queue"], node["job"]["name"]), template, f"spec.nodes[{index}]")
+
+
+def _own_steps(template: Resource) -> Iterator[tuple[str, Mapping[str, Any]]]:
+    for field in ("steps", "finally"):
+        for index, step in enumerate(template.spec.get(field, ())):
+            yield f"spec.{field}[{index}]", step
+
+
+def _target(job: Mapping[str, Any], inline_target: Target) -> Target:
+    return (job["queue"], job["name"]) if "queue" in job else inline_target

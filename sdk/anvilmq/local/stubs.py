@@ -1,0 +1,158 @@
+"""Stubs, which stand in for the pods, requests and handlers of steps."""
+
+from __future__ import annotations
+
+import fnmatch
+import inspect
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from anvilmq.local.steps import Step
+
+
+class StubRequest(msgspec.Struct, frozen=True):
+    """The HTTP request that a stubbed step would have sent.
+
+    Attributes:
+        method: The request method.
+        url: The URL. It is empty if it comes from a Secret that the manifests lack.
+        headers: The headers, including those from a Secret in the manifests.
+        body: The body, which is None for a GET request.
+    """
+
+    method: str
+    url: str
+    headers: Mapping[str, str]
+    body: bytes | None
+
+
+class StubCall(msgspec.Struct, frozen=True):
+    """One attempt of a stubbed step.
+
+    Attributes:
+        step: The path of the step, such as `load.0` for the first item of the loop `load`.
+        attempt: The number of the attempt, starting at 1.
+        data: The job's payload, decoded from JSON.
+        env: The variables of the pod's first container, apart from those whose Secret or ConfigMap the manifests lack.
+        command: That container's `command` followed by its `args`, with their variables replaced.
+        pod: The pod as it would have been created, or None if the step has no pod.
+        request: The HTTP request, or None if the step has none.
+    """
+
+    step: str
+    attempt: int
+    data: Any = None
+    env: Mapping[str, str] = {}
+    command: Sequence[str] = ()
+    pod: Mapping[str, Any] | None = None
+    request: StubRequest | None = None
+
+
+class StubFailed(Exception):
+    """A stub has failed its attempt."""
+
+
+class Stub:
+    """A replacement for the steps that match a pattern. Create one with `Env.stub`.
+
+    Attributes:
+        calls: The attempts so far, in the order in which they started.
+    """
+
+    def __init__(
+        self,
+        pattern: str,
+        *,
+        result: object = None,
+        error: str | None = None,
+        exit_code: int = 1,
+        duration_s: float = 0,
+        function: Callable[[StubCall], object] | None = None,
+    ) -> None:
+        self.calls: list[StubCall] = []
+        self.pattern = pattern
+        self.exit_code = exit_code
+        self.duration_s = duration_s
+        self._result = result
+        self._error = error
+        self._function = function
+
+    async def answer(self, call: StubCall) -> object:
+        """Return the result for a call. Raises StubFailed, or the function's AssertionError."""
+        if self._error is not None:
+            raise StubFailed(self._error)
+        if self._function is None:
+            return self._result
+        try:
+            result = self._function(call)
+            return await result if inspect.isawaitable(result) else result
+        except AssertionError:
+            raise
+        except Exception as error:
+            raise StubFailed(f"{type(error).__name__}: {error}") from error
+
+
+class Stubs:
+    """Chooses the stub for a step. A name wins over a pattern, and otherwise the latest stub wins."""
+
+    def __init__(self) -> None:
+        self._stubs: list[Stub] = []
+
+    def add(self, stub: Stub, steps: Sequence[Step]) -> None:
+        """Add a stub. Raises ValueError if it can match none of these steps' jobs."""
+        matched = [step for step in steps if may_match(stub.pattern, step)]
+        if any(step.target for step in matched):
+            self._stubs.append(stub)
+        elif not matched:
+            raise ValueError(f"no step matches {stub.pattern!r}; {list_paths(step for step in steps if step.target)}")
+        elif matched[0].is_approval:
+            raise ValueError(f"step {matched[0].path} is an approval; approve or reject it instead")
+        else:
+            path = matched[0].path
+            raise ValueError(f"step {path} runs a template; stub the steps inside it, as in '{path}.*'")
+
+    def find(self, *names: str) -> Stub | None:
+        """Return the stub for a step with these names, of which the most specific comes first."""
+        latest_first = self._stubs[::-1]
+        for name in names:
+            for stub in latest_first:
+                if stub.pattern == name:
+                    return stub
+        return next((stub for stub in latest_first if matches(stub.pattern, *names)), None)
+
+    def covers(self, step: Step) -> bool:
+        """Return whether every job of a step has a stub."""
+        return self.find(*_names(step)) is not None
+
+    def touches(self, step: Step) -> bool:
+        """Return whether some job of a step, such as one item, can have a stub."""
+        return any(may_match(stub.pattern, step) for stub in self._stubs)
+
+
+def matches(pattern: str, *names: str) -> bool:
+    """Return whether a pattern matches one of a step's names."""
+    return any(fnmatch.fnmatchcase(name, pattern) for name in names)
+
+
+def may_match(pattern: str, step: Step) -> bool:
+    """Return whether a pattern matches a step, or one of its items."""
+    return matches(pattern, *_names(step)) or matches(without_indexes(pattern), step.path)
+
+
+def without_indexes(path: str) -> str:
+    """Turn the path of an item, or of a step inside one, into that of its step."""
+    return ".".join(part for part in path.split(".") if not part.isdecimal())
+
+
+def list_paths(steps: Iterable[Step]) -> str:
+    """Name the steps that the user can choose from."""
+    paths = list(dict.fromkeys(step.path for step in steps))
+    if not paths:
+        return "there is no such step in the manifests"
+    return f"use one of {', '.join(paths[:20])}" + (", …" if paths[20:] else "")
+
+
+def _names(step: Step) -> list[str]:
+    return [step.path, step.target[1]] if step.target else [step.path]

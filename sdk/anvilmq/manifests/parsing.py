@@ -1,0 +1,96 @@
+"""Parses YAML or JSON files that hold one document, several documents, or lists of them."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from anvilmq.manifests import yaml_loader
+from anvilmq.manifests.specs import ManifestError
+
+MAX_BYTES: Final = yaml_loader.MAX_BYTES
+_OBJECT_START: Final = re.compile(r"\s*(?=\{)")
+
+
+def read_file(path: Path) -> bytes:
+    """Read a whole file of a limited size. Raises ManifestError."""
+    try:
+        with path.open("rb") as file:
+            data = file.read(MAX_BYTES + 1)
+    except OSError as error:
+        raise ManifestError(f"{path} cannot be read: {error.strerror}") from None
+    return check_size(data, str(path))
+
+
+def check_size(data: bytes, source: str) -> bytes:
+    """Return the contents of a file, or raise ManifestError if they are too large."""
+    if len(data) > MAX_BYTES:
+        raise ManifestError(f"{source} exceeds the limit of {MAX_BYTES >> 20} MiB")
+    return data
+
+
+def parse(data: bytes, source: str, duplicates: list[str] | None = None) -> list[Any]:
+    """Return the documents in a file, with lists expanded and empty documents omitted. Raises ManifestError."""
+    return list(_flatten(_parse(data, source, duplicates)))
+
+
+def encoding_problem(data: bytes) -> str:
+    """Explain why the data is not UTF-8, or return "" if it is."""
+    try:
+        data.decode()
+    except UnicodeDecodeError as error:
+        guess = "UTF-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "Windows-1252 or Latin-1"
+        return f"is not UTF-8 (byte {data[error.start]:#x} at offset {error.start} suggests {guess}); save it as UTF-8"
+    return ""
+
+
+def _flatten(document: Any) -> Iterator[Any]:
+    if isinstance(document, list):
+        for element in document:
+            yield from _flatten(element)
+    elif isinstance(document, dict) and isinstance(document.get("items"), list):
+        yield from document["items"]
+    elif document is not None:
+        yield document
+
+
+def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any:
+    def check_keys(pairs: list[tuple[str, Any]]) -> None:
+        for key, count in Counter(key for key, _ in pairs).items():
+            if count > 1:
+                raise ManifestError(f"{source}: duplicate key {key!r}; remove one of them")
+
+    encoding = json.detect_encoding(data)
+    try:
+        data = data.decode(encoding).encode()
+    except UnicodeError:
+        raise ManifestError(f"{source} {encoding_problem(data) or f'is not valid {encoding}'}") from None
+    try:
+        # msgspec silently keeps the last of two equal keys, so check for them separately.
+        json.loads(data, object_pairs_hook=check_keys)
+        return msgspec.json.decode(data)
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        try:
+            return yaml_loader.load_all(data, duplicates)
+        except ValueError as error:
+            if len(values := _split_json(data.decode())) > 1:
+                return [_parse(value.encode(), source) for value in values]
+            raise ManifestError(f"{source}: {error}") from None
+
+
+def _split_json(text: str) -> list[str]:
+    """Split consecutive JSON objects, such as the output of `jq '.items[]'`. Return [] for any other text."""
+    decoder, values, position = json.JSONDecoder(), list[str](), 0
+    try:
+        while match := _OBJECT_START.match(text, position):
+            _, position = decoder.raw_decode(text, match.end())
+            values.append(text[match.end() : position])
+    except (ValueError, RecursionError):
+        return []
+    return [] if text[position:].strip() else values

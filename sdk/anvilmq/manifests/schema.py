@@ -1,0 +1,131 @@
+"""Checks manifests against the schemas of the CRDs and of a pod, as the API server would."""
+
+from __future__ import annotations
+
+import difflib
+import functools
+import json
+import re
+from collections.abc import Mapping
+from importlib import resources
+from typing import Any, Final
+
+from anvilmq.manifests.specs import ManifestError
+
+POD: Final = "V1PodTemplateSpec"
+_TYPES: Final[Mapping[str, tuple[type | tuple[type, ...], str]]] = {
+    "object": (dict, "a mapping"),
+    "array": (list, "a list"),
+    "string": (str, "a string"),
+    "boolean": (bool, "true or false"),
+    "integer": (int, "a whole number"),
+    "number": ((int, float), "a number"),
+    "quantity": ((str, int, float), "a quantity, such as 500m or 1Gi"),
+}
+QUANTITY: Final = re.compile(r"(?a)\+?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,2}|[numkMGTPE]|[KMGTPE]i)?")
+
+Schema = Mapping[str, Any]
+
+
+def check(value: Any, name: str, path: str) -> Any:
+    """Return a value without its null fields, which the API server drops.
+
+    Args:
+        name: The kind of resource whose spec this is, or POD.
+        path: The path of the value, for messages.
+
+    Raises:
+        ManifestError: The value does not match the schema.
+    """
+    return _check(value, _schemas()[name], path)
+
+
+@functools.cache
+def _schemas() -> dict[str, Schema]:
+    schemas: dict[str, Schema] = json.loads(resources.files(__package__).joinpath("schemas.json").read_bytes())
+    return schemas
+
+
+def _check(value: Any, schema: Schema, path: str) -> Any:
+    if "$ref" in schema:
+        schema = _schemas()[schema["$ref"]]
+    if "type" not in schema:
+        return value
+    _check_type(value, schema["type"], path)
+    if "enum" in schema and value not in schema["enum"]:
+        raise ManifestError(f"{path}: must be one of {', '.join(map(str, schema['enum']))}, got {value!r}")
+    if schema["type"] == "quantity":
+        _check_quantity(value, path)
+    elif isinstance(value, dict):
+        return _check_object(value, schema, path)
+    elif isinstance(value, list):
+        return _check_list(value, schema, path)
+    elif isinstance(value, str):
+        _check_string(value, schema, path)
+    else:
+        _check_range(value, schema.get("minimum"), schema.get("maximum"), f"{path}: must be")
+    return value
+
+
+def _check_type(value: Any, type_name: str, path: str) -> None:
+    python_type, description = _TYPES[type_name]
+    is_boolean = isinstance(value, bool)
+    if isinstance(value, python_type) and is_boolean == (type_name == "boolean"):
+        return
+    remedy = ""
+    if type_name == "string" and isinstance(value, int | float):
+        remedy = "; put it in quotes"
+    raise ManifestError(f"{path}: must be {description}{remedy}")
+
+
+def _check_quantity(value: object, path: str) -> None:
+    # The runner checks a quantity after it has replaced its references.
+    if "$(" not in str(value) and not QUANTITY.fullmatch(str(value)):
+        raise ManifestError(f"{path}: {value!r} is not a quantity; write a value such as 500m, 1G or 1Gi")
+
+
+def _check_string(value: str, schema: Schema, path: str) -> None:
+    _check_range(len(value), schema.get("minLength"), schema.get("maxLength"), f"{path}: its length must be")
+    # Unlike in Go, a final $ would also match before a line break.
+    if "pattern" in schema and not re.search(re.sub(r"\$$", r"\\Z", schema["pattern"]), value):
+        raise ManifestError(f"{path}: must match the pattern {schema['pattern']}; correct it")
+
+
+def _check_range(number: float, least: float | None, most: float | None, subject: str) -> None:
+    if least is not None and number < least:
+        raise ManifestError(f"{subject} at least {least}, got {number}")
+    if most is not None and number > most:
+        raise ManifestError(f"{subject} at most {most}, got {number}")
+
+
+def _check_list(items: list[Any], schema: Schema, path: str) -> list[Any]:
+    _check_range(len(items), schema.get("minItems"), schema.get("maxItems"), f"{path}: its number of items must be")
+    checked = [_check(item, schema["items"], f"{path}[{index}]") for index, item in enumerate(items)]
+    if schema.get("uniqueItems"):
+        for index, item in enumerate(checked):
+            if item in checked[:index]:
+                raise ManifestError(f"{path}[{index}]: repeats an earlier item; remove it")
+    return checked
+
+
+def _check_object(fields: dict[str, Any], schema: Schema, path: str) -> dict[str, Any]:
+    _check_range(len(fields), None, schema.get("maxProperties"), f"{path}: its number of entries must be")
+    known = schema.get("properties", {})
+    checked = {}
+    for name, value in fields.items():
+        field_schema = known.get(name, schema.get("additionalProperties"))
+        if field_schema is None:
+            raise ManifestError(f"{path}.{name}: unknown field; {_suggestion(name, list(known))}")
+        # Null is a real value in free-form fields such as `data`.
+        if value is not None or not field_schema:
+            checked[name] = _check(value, field_schema, f"{path}.{name}")
+    for name in schema.get("required", ()):
+        if name not in checked:
+            raise ManifestError(f"{path}.{name}: is required; add it")
+    return checked
+
+
+def _suggestion(name: str, known: list[str]) -> str:
+    for similar in difflib.get_close_matches(str(name), known, n=1):
+        return f"did you mean {similar}?"
+    return f"valid fields are {', '.join(known)}"

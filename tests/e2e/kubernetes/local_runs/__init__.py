@@ -1,0 +1,1 @@
+"""Compares local runs with the cluster."""

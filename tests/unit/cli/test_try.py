@@ -1,0 +1,171 @@
+"""`anvilmq try` with stubs and with bad input, which need no container engine."""
+
+import io
+import json
+
+import pytest
+
+from anvilmq_cli import main
+from anvilmq_cli.context import Environment
+from anvilmq_cli.output.terminal import Terminal
+from tests.e2e.docs import snippets
+from tests.support.manifests import container, env, resource, secret, step, template, write
+
+PASSWORD = "hunter2-never-shown"
+SECRET_VARIABLE = {"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "database", "key": "password"}}}
+ALL = ("--stub", "*=null")
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    """Run the command on some manifests, and return its exit code, its stdout and its stderr."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/no-engine.sock")
+    monkeypatch.setenv("ANVILMQ_URL", "localhost:1")
+
+    def run_command(manifests, *arguments):
+        if isinstance(manifests, str):
+            (tmp_path / "pipeline.yaml").write_text(manifests)
+        else:
+            write(tmp_path, *manifests)
+        out, err = io.StringIO(), io.StringIO()
+        environment = Environment(Terminal(io.StringIO(), out, err), None, main.system_clock)
+        code = main.run(["try", "pipeline.yaml", *arguments], environment)
+        assert PASSWORD not in out.getvalue() + err.getvalue()
+        return code, out.getvalue(), err.getvalue()
+
+    return run_command
+
+
+def test_readme_manifests_run_with_stubs_and_without_an_engine(run):
+    schedule, pipeline = (block.text for block in snippets.read("README.md") if block.language == "yaml")
+    assert run(schedule, "--stub", 'hello="done"')[:2] == (0, '"done"\n')
+    assert run(pipeline, *ALL, "--stub", 'write={"rows": 3}')[:2] == (0, '{"check":null}\n')
+
+
+def test_failure_prints_the_steps_on_stderr_and_exits_with_1(run):
+    retried = step("load", job={"maxAttempts": 3})
+    code, out, err = run([template(retried, step("report", dependsOn=["load"]))], *ALL, "--fail", "load", "--no-retry")
+    assert (code, out) == (1, "")
+    assert "load   | error: attempt 1 of 1 failed" in err
+    assert "report ← load  skipped" in err
+
+
+def test_flow_run_is_preferred_and_options_override_its_inputs(run):
+    pipeline = template(step("a"), params=[{"name": "day"}, {"name": "parts", "type": "Integer"}])
+    pipeline["spec"]["result"] = ["$(params.day)", "$(params.parts)", "$(run.date)"]
+    flow_run = resource("FlowRun", "monday", templateRef={"name": "pipeline"}, params={"day": "monday", "parts": 1})
+    _, out, _ = run([pipeline, flow_run], *ALL, "-p", "parts=8", "--at", "2090-01-31T12:00:00Z")
+    assert json.loads(out) == ["monday", 8, "2090-01-31"]
+
+
+def test_scheduler_runs_one_tick_in_its_time_zone(run):
+    flow = {"templateRef": {"name": "pipeline"}, "params": {"day": "$(run.date)"}}
+    nightly = resource("JobScheduler", "nightly", schedule="0 2 * * *", timeZone="Asia/Tokyo", flow=flow)
+    pipeline = template(step("a"), params=[{"name": "day"}], result="$(params.day)")
+    assert run([nightly, pipeline], *ALL, "--at", "2020-01-31T20:00:00Z")[:2] == (0, '"2020-02-01"\n')
+
+
+def test_outermost_template_is_chosen_and_other_kinds_are_listed(run):
+    outer = template({"name": "nested", "template": {"name": "inner"}})
+    service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}}
+    code, out, err = run([template(step("a"), name="inner"), outer, service], "--stub", "nested.a=7")
+    assert (code, json.loads(out)) == (0, {"nested": {"a": 7}})
+    assert err.startswith("skipped the resources that a local run does not use: 1 Service\n")
+
+
+@pytest.mark.parametrize(("flag", "expected"), [("--approve", 0), ("--reject", 1)])
+def test_approval_is_decided_by_an_option(run, flag, expected):
+    steps = [{"name": "gate", "signal": {}}, step("a", dependsOn=["gate"])]
+    assert run([template(*steps)], *ALL, flag, "gate")[0] == expected
+
+
+def test_app_runs_its_handlers_and_only_the_result_reaches_stdout(run, tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr("logging.root.handlers", [])
+    monkeypatch.setattr("logging.root.level", 30)
+    (tmp_path / "try_shop.py").write_text(
+        "from anvilmq import Anvil\napp = Anvil()\n@app.job(queue='shop')\n"
+        "def double(job, number: int):\n    print('noise')\n    job.log('doubling')\n    return 2 * number\n"
+    )
+    double = {"name": "b", "job": {"queue": "shop", "name": "double", "dataJSON": '"$(steps.a.result)"'}}
+    code, out, err = run([template(step("a"), double)], "--stub", "a=4", "--app", "try_shop:app")
+    assert (code, out) == (0, '{"b":8}\n')
+    assert "b | doubling" in err
+
+
+def test_pods_are_shown_without_the_values_of_secrets(run):
+    manifests = [template(step("a", main={"env": [SECRET_VARIABLE, *env(URL="db://$(PASSWORD)")]}))]
+    code, _, err = run([*manifests, secret("database", password=PASSWORD)], *ALL, "--show-pods")
+    assert code == 0
+    assert "secretKeyRef" in err
+    assert "value: db://$(PASSWORD)" in err
+
+
+def pod(**fields):
+    return [template(step("a", **fields))]
+
+
+CLAIM = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "shop"}}]}
+CONTAINER = "spec.steps[0].job.pod.spec.containers"
+BAD_INPUT = [
+    (pod(main={"comand": ["true"]}), (), f"{CONTAINER}[0].comand: unknown field; did you mean command?"),
+    (pod(main={"resources": {"limits": {"memory": "1GB"}}}), (), "limits.memory: '1GB' is not a quantity"),
+    (pod(main={"env": [{"name": "N", "value": 1}]}), (), "env[0].value: must be a string; put it in quotes"),
+    (pod(main={"image": None}), (), f"{CONTAINER}[main].image: is required"),
+    (pod(main={"volumeMounts": [{"name": "data", "mountPath": "/data"}]}), (), "there is no volume named 'data'"),
+    (pod(job={"maxAttempts": 0}), (), "spec.steps[0].job.maxAttempts: must be at least 1, got 0"),
+    (pod(dependsOn=["b"]), ALL, "pipeline.yaml: FlowTemplate pipeline: spec.steps[0].dependsOn"),
+    ([template(step("a"), name="My_Pipeline")], (), "metadata.name: must have up to 63 lower-case letters"),
+    ([template({"name": "a", "template": {"name": "inner"}})], (), "the input has no FlowTemplate named 'inner'"),
+    ([template({"name": "a", "template": {"name": "pipeline"}})], (), "the template runs itself"),
+    ([template(step("a"), params=[{"name": "day"}])], ALL, "--param: "),
+    (pod(main={"env": [SECRET_VARIABLE]}), (), "env[PASSWORD]: the input has no Secret named 'database'"),
+    ([*pod(main={"env": [SECRET_VARIABLE]}), secret("database", user=PASSWORD)], (), "has no key 'password'"),
+    ([secret("database") | {"data": {"password": PASSWORD}}], (), "data.password: is not valid base64"),
+    (f"kind: Secret\nstringData:\n  password: {PASSWORD}: x\n", (), "pipeline.yaml: invalid YAML at line 3"),
+    (
+        pod(main={"securityContext": {"privileged": True}}),
+        (),
+        "securityContext.privileged: a local run does not support",
+    ),
+    (pod(spec={"hostNetwork": True}), (), "pod.spec.hostNetwork: a local run does not support"),
+    (pod(spec={"containers": [container(), container(name="b")]}), (), "supports only one ordinary container"),
+    (pod(spec=CLAIM), (), "add --volume data=DIR"),
+    (pod(spec=CLAIM), ("--volume", "shop=."), "--volume: no pod has a claim or a host path in a volume named 'shop'"),
+    (pod(), ("--image", "busybx=shop"), "--image: no pod has the image 'busybx'; use one of busybox:1.37"),
+    (pod(), ("--stub", "b=1"), "--stub: no step matches 'b'; use one of a"),
+    (pod(), ("--stub", "a=text"), "--stub: the result of a is not JSON"),
+    ([template({"name": "a", "job": {"queue": "q", "name": "mail"}})], (), "nothing can run the job q/mail; add --app"),
+    ([template({"name": "a", "signal": {}}, step("b"))], ALL, "nobody can decide; add --approve a"),
+    ([*pod(), resource("Queue", "flowtemplate-pipeline", paused=True)], ALL, "step a would never start"),
+    (
+        [*pod(), template(step("a"), name="other")],
+        (),
+        "choose one with --name: flowtemplate/pipeline, flowtemplate/other",
+    ),
+    (pod(), (), "cannot reach the container engine at unix://"),
+]
+
+
+@pytest.mark.parametrize(("manifests", "arguments", "message"), BAD_INPUT, ids=[case[2][-40:] for case in BAD_INPUT])
+def test_bad_input_gets_one_error(run, manifests, arguments, message):
+    code, out, err = run(manifests, *arguments)
+    assert (code, out) == (2, "")
+    (line,) = err.splitlines()
+    assert message in line
+
+
+def test_remote_engine_is_refused_unless_it_is_named(run, monkeypatch):
+    monkeypatch.setenv("DOCKER_HOST", "tcp://127.0.0.1:1")
+    code, _, err = run(pod())
+    assert code == 2
+    assert "to use it, add --engine tcp://127.0.0.1:1" in err
+
+
+@pytest.mark.parametrize("field", [{"comand": ["true"]}, {"resources": {"limits": {"memory": "1GB"}}}])
+def test_lint_warns_of_a_pod_that_kubernetes_would_reject(shell, tmp_path, field):
+    job = step("a", main=field)["job"]
+    path = write(tmp_path, *pod(main=field), resource("JobScheduler", "a", schedule="@daily", jobTemplate=job))
+    assert "warning: spec.steps[0].job.pod.spec.containers[0]" in shell.run("flow", "template", "lint", str(path)).out
+    assert "spec.jobTemplate.pod.spec.containers[0]" in shell.run("schedule", "lint", str(path)).out
