@@ -1,12 +1,16 @@
 """A local run leaves nothing behind, however it ends, and keeps its steps away from this machine's files."""
 
+import asyncio
 import json
 import re
 import signal
+import stat
 
 import pytest
 
 from anvilmq import errors
+from anvilmq.local.engine import connection
+from anvilmq.local.engine.archives import Files
 from tests.e2e.docs import snippets
 from tests.support.manifests import container, env, resource, step, template, write
 from tests.support.waiting import wait_until
@@ -89,7 +93,18 @@ def test_step_cannot_reach_the_host_through_a_link_and_the_failed_workspace_is_k
     volume = re.search(r"kept the workspace in the volume (\S+)", command.err)[1]
     listing = laptop.engine("run", "--rm", "-v", f"{volume}:/volume", "-w", "/volume/files", "busybox:1.37", "ls")
     assert listing.split() == ["absolute", "missing", "relative"]
+
+    # An engine on another machine has to be asked about the links.
+    holder = laptop.engine("create", "-v", f"{volume}:/volume", "busybox:1.37").strip()
+    types = asyncio.run(file_types(holder, "files", "files/absolute", "files/relative", "files/missing", "files/no"))
+    laptop.engine("rm", holder)
     laptop.engine("volume", "rm", volume)
+    assert types == [stat.S_IFDIR, stat.S_IFLNK, stat.S_IFLNK, stat.S_IFLNK, None]
+
+
+async def file_types(container_id, *paths):
+    async with connection.connect(None) as engine:
+        return [await Files(engine, container_id).file_type(f"/volume/{path}") for path in paths]
 
 
 def test_items_mount_their_own_directories_at_once_and_a_claim_is_a_local_directory(laptop):

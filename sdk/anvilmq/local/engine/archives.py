@@ -7,6 +7,7 @@ import stat
 import tarfile
 import time
 from collections.abc import Iterator, Mapping
+from pathlib import PurePosixPath
 from typing import Any, Final, NamedTuple
 
 import docker
@@ -49,13 +50,26 @@ class Files:
 
     async def file_type(self, path: str) -> int | None:
         """Return S_IFDIR, S_IFLNK or S_IFREG for a path, or None if nothing is there."""
+        if self._engine.is_podman:
+            # Podman resolves the links in a volume before it describes a path, so only its parent shows a link.
+            return await self._engine.follow(lambda: self._find_in_parent(PurePosixPath(path)))
         try:
             details = await self._engine.call(self._stat, path)
         except docker.errors.NotFound:
             return None
-        if details["mode"] & _GO_SYMLINK or details.get("linkTarget") not in (None, "", path):
+        if details["mode"] & _GO_SYMLINK:
             return stat.S_IFLNK
         return stat.S_IFDIR if details["mode"] & _GO_DIRECTORY else stat.S_IFREG
+
+    def _find_in_parent(self, path: PurePosixPath) -> int | None:
+        with self._download(str(path.parent)) as reader:
+            for member in reader:
+                if PurePosixPath(member.name).parts[1:] != (path.name,):
+                    continue
+                if member.issym():
+                    return stat.S_IFLNK
+                return stat.S_IFDIR if member.isdir() else stat.S_IFREG
+        return None
 
     def _stat(self, path: str) -> dict[str, Any]:
         # The package only offers a download, which would read the whole directory.
@@ -73,14 +87,17 @@ class Files:
         return await self._engine.call(self._read_end, path, size)
 
     def _read_end(self, path: str, size: int) -> bytes:
-        chunks, _ = self._engine.api.get_archive(self._id, path)
         end = b""
-        with tarfile.open(fileobj=io.BufferedReader(_ChunkReader(chunks)), mode="r|") as reader:
+        with self._download(path) as reader:
             for member in reader:
                 file = reader.extractfile(member)
                 while file is not None and (chunk := file.read(1 << 20)):
                     end = (end + chunk)[-size:]
         return end
+
+    def _download(self, path: str) -> tarfile.TarFile:
+        chunks, _ = self._engine.api.get_archive(self._id, path)
+        return tarfile.open(fileobj=io.BufferedReader(_ChunkReader(chunks)), mode="r|")
 
 
 class _ChunkReader(io.RawIOBase):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import stat
 from collections.abc import Mapping
 from pathlib import Path, PurePosixPath
@@ -93,7 +94,8 @@ class PodVolumes:
         """Give the workspace the owner of a new disk, which only root or the fsGroup can write to."""
         top = self._directory_entry(0o755)
         mounted_at = f"{WORKSPACE_MOUNT}/{WORKSPACE_FILES}"
-        self._directories[WORKSPACE_VOLUME] = _Directory(f"{workspace.path}/{WORKSPACE_FILES}", mounted_at, top)
+        source = f"{workspace.path}/{WORKSPACE_FILES}"
+        self._directories[WORKSPACE_VOLUME] = _Directory(source, mounted_at, top)
         async with workspace.preparing:
             if self._fs_group is not None and workspace.groups - {self._fs_group}:
                 self._notes.warn(
@@ -101,7 +103,7 @@ class PodVolumes:
                     "run cannot; use the same fsGroup in every step"
                 )
             if self._fs_group not in workspace.groups:
-                if self._fs_group is not None or await self._files.file_type(mounted_at) is None:
+                if self._fs_group is not None or await self._file_type(source, mounted_at) is None:
                     await self._files.upload(WORKSPACE_MOUNT, {WORKSPACE_FILES: top})
                 workspace.groups.add(self._fs_group)
 
@@ -153,12 +155,22 @@ class PodVolumes:
             if not (path.is_symlink() or path.exists()):  # noqa: ASYNC240 - these calls are brief
                 path.mkdir()  # noqa: ASYNC240
             return stat.S_IFMT(path.lstat().st_mode)  # noqa: ASYNC240
-        file_type = await self._files.file_type(f"{directory.mounted_at}/{relative}")
+        file_type = await self._file_type(f"{directory.source}/{relative}", f"{directory.mounted_at}/{relative}")
         if file_type is not None:
             return file_type
         parent, _, name = f"{directory.mounted_at}/{relative}".rpartition("/")
         await self._files.upload(parent, {name: directory.template})
         return stat.S_IFDIR
+
+    async def _file_type(self, source: str, mounted_at: str) -> int | None:
+        """Look on this machine if the volume is readable here, because Podman's API would send its whole content."""
+        path = Path(source)
+        if not os.access(path.parent, os.X_OK):
+            return await self._files.file_type(mounted_at)
+        try:
+            return stat.S_IFMT(path.lstat().st_mode)  # noqa: ASYNC240 - the call is brief
+        except FileNotFoundError:
+            return None
 
     async def termination_message(self, container: Fields) -> bytes:
         """Return as much of a container's termination message as the kubelet reads."""
