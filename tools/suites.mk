@@ -254,7 +254,7 @@ upgrade-pinned-earlier: ## Do the same with a broker on 0.4.0, and the fields an
 		ARGS="$(addprefix tests/e2e/kubernetes/upgrades/,long_pinned_broker.py long_fields_0_5.py) $(ARGS)"
 
 upgrade-earlier-releases: ## Upgrade the chart from each earlier release under load (e2e-cluster uses the latest)
-	@for commit in 0c682d2 88a466e b93a2b5 a7a97acc 0bd1a236; do \
+	@for commit in 0c682d2 88a466e b93a2b5 a7a97acc 0bd1a236 63bc88ad; do \
 		ANVILMQ_TEST_RELEASE=$$commit $(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/upgrades/test_upgrade.py $(ARGS)" || exit; done
 
 # A private engine has no route to PyPI, which the arm64 test needs, or to crates.io, which the libSQL library needs.
