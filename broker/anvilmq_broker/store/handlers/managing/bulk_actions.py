@@ -117,11 +117,10 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
             in_graphs.add(job.number)
     jobs = [job for job in jobs if job.number not in in_graphs]
     allowed = command.filter.allowed
-    refused = retry_plans.key_conflicts(tx, jobs)
-    jobs = [job for job in jobs if job.number not in refused]
+    refused: dict[int, Rejection] = {}
     plan = retry_plans.build(tx, [Reset(jobs)], allowed)
     if isinstance(plan, Rejection):
-        refused |= _refused_callers(tx, jobs, allowed)
+        refused = _refused_jobs(tx, jobs, allowed)
         jobs = [job for job in jobs if job.number not in refused]
         plan = retry_plans.build(tx, [Reset(jobs)], allowed)
     if plan is BLOCKED or BLOCKED in refused.values():
@@ -136,11 +135,11 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
     return Applied(replace(result, warnings=plan.slots.warnings), effects)
 
 
-def _refused_callers(tx: Transaction, jobs: list[Job], allowed: list[str] | None) -> dict[int, Rejection]:
-    """Return a rejection for each job whose failed calls cannot be retried with it."""
-    refused = {}
+def _refused_jobs(tx: Transaction, jobs: list[Job], allowed: list[str] | None) -> dict[int, Rejection]:
+    """Return a rejection for each job whose key is taken, or whose failed calls cannot be retried with it."""
+    refused = retry_plans.key_conflicts(tx, jobs)
     for job in jobs:
-        if job.durable:
+        if job.durable and job.number not in refused:
             plan = retry_plans.build(tx, [Reset([job])], allowed)
             if isinstance(plan, Rejection):
                 refused[job.number] = plan

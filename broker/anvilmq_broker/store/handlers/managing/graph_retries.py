@@ -43,6 +43,7 @@ class Reset(NamedTuple):
         nesting_steps: For each of those graphs that is a run of its own without a template, the steps that may run one.
         graphs: The nodes of graphs whose outcomes depend on the retry, whether or not they have finished.
         reopened: The runs among the jobs, which may have to take a slot again.
+        is_plain_tree: Whether the flow is known to have no graph or durable handler, and so no slots or saved steps.
     """
 
     jobs: Sequence[Job]
@@ -52,6 +53,7 @@ class Reset(NamedTuple):
     nesting_steps: Mapping[int, list[int]] = {}
     graphs: frozenset[int] = frozenset()
     reopened: Mapping[int, ReopenedRun] = {}
+    is_plain_tree: bool = False
 
 
 class StoredGraph:

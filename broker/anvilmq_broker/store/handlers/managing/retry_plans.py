@@ -110,6 +110,8 @@ def for_flow(tx: Transaction, command: RetryFlow) -> Plan | Rejection:
 
 def _for_tree(tx: Transaction, nodes: list[Job], command: RetryFlow) -> Plan | Rejection:
     failed = [job for job in reversed(nodes) if job.state in (State.FAILED, State.CANCELLED)]
+    if not any(job.durable or job.graph_flags for job in nodes):
+        return build(tx, [Reset(failed, is_plain_tree=True)], command.allowed)
     failed = failures.without_handled_calls(tx, failed, nodes)
     # A graph that a handler called has its own rules for which of its jobs to retry.
     inside_graphs: set[int] = set()
@@ -211,6 +213,8 @@ def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
 
 def later_steps(tx: Transaction, plan: Plan) -> tuple[str, ...]:
     """Return the saved steps that ran after a failure which the plan discards (rule 10.6)."""
+    if all(reset.is_plain_tree for reset in plan.chosen):
+        return ()
     done = {step.number for step in plan.done}
     jobs = [job for reset in plan.chosen for job in reset.jobs if job.number not in done]
     forgetful: set[int] = set()

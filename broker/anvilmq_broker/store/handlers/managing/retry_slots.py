@@ -51,6 +51,8 @@ class SlotPlan(NamedTuple):
 
 def plan(tx: Transaction, resets: Sequence[Reset], allowed: list[str] | None) -> SlotPlan | Rejection:
     """Choose the settings of the reopened runs, and check that no work would start outside its slot."""
+    if all(reset.is_plain_tree for reset in resets):
+        return SlotPlan()
     jobs = {job.number: job for reset in resets for job in reset.jobs}
     reopened = {number: run for reset in resets for number, run in reset.reopened.items() if number in jobs}
     handler_jobs = [job for job in jobs.values() if _cannot_wait(job)]
