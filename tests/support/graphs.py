@@ -181,6 +181,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
     for result in (b"[1, 2]", b"1", b"2"):
         store.settle(bundles.complete(store.start("graphs"), result))
     graph.job("approve")
+    store.query(GetFlow(graph["each"], subtree_only=True))
     store.query(ListApprovals(include_data=True))
     store.query(ListFlows(awaiting_approval=True))
     store.send(DecideApproval(graph.ref, "approve", True))

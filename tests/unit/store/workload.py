@@ -466,6 +466,12 @@ def scheduler_workload(store: StoreDriver) -> Iterator[str]:
     store.send(ReanchorSchedulers())
     store.send(DeleteScheduler("allow"))
     yield "release, suspend, reanchor, delete"
+    store.send(UpsertScheduler("failing", SchedulerSpec(every_ms=HOUR, job=new_job("failing"))))
+    for tick_at_ms in (0, store.now_ms - HOUR):
+        store.send(TriggerScheduler("failing", tick_at_ms=tick_at_ms))
+        store.settle(fail(store.start("failing"), non_retryable=True))
+    store.send(DeleteScheduler("failing"))
+    yield "count the failures of a run and a backfill"
 
 
 def queries(job: JobRef) -> Iterator[Query]:
