@@ -199,8 +199,8 @@ def _flow_templates() -> typer.Typer:
     register(group, "get", flow_templates.get_template)
     register(group, "apply", flow_templates.apply)
     register(group, "rm", flow_templates.remove)
-    register(group, "lint", flow_templates.lint, connects=False)
-    register(group, "render", flow_templates.render, connects=False)
+    register(group, "lint", flow_templates.lint, connects=False, only_reads_files=True)
+    register(group, "render", flow_templates.render, connects=False, only_reads_files=True)
     return group
 
 

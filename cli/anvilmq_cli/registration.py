@@ -7,7 +7,7 @@ or None for success.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from typing import Annotated, Any, Final, get_args, get_type_hints
 
 import typer
@@ -92,10 +92,23 @@ _DEFAULTS: Final[dict[str, object]] = {"quiet": False, "decode": False}
 Command = Callable[..., Awaitable[int | None] | int | None]
 
 
-def register(app: typer.Typer, name: str, command: Command, *, prints_data: bool = True, connects: bool = True) -> None:
-    """Add a command to an app, together with the options from `shared_options`."""
+def register(
+    app: typer.Typer,
+    name: str,
+    command: Command,
+    *,
+    prints_data: bool = True,
+    connects: bool = True,
+    only_reads_files: bool = False,
+) -> None:
+    """Add a command to an app, together with the options from `shared_options`.
+
+    A command that only reads files ignores the connection options before its name, so that it works through an alias
+    such as `anvilmq --url HOST:PORT`. Any other command refuses them unless it connects.
+    """
     shared = shared_options(prints_data=prints_data, connects=connects)
-    app.command(name, help=inspect.cleandoc(command.__doc__ or ""))(_make_callback(command, shared))
+    callback = _make_callback(command, shared, ignored=_CONNECTION if only_reads_files else ())
+    app.command(name, help=inspect.cleandoc(command.__doc__ or ""))(callback)
 
 
 def shared_options(*, prints_data: bool = True, connects: bool = True) -> list[inspect.Parameter]:
@@ -120,14 +133,14 @@ def with_signature(function: Callable[..., Any], parameters: list[inspect.Parame
     return function
 
 
-def _make_callback(command: Command, shared: list[inspect.Parameter]) -> Callable[..., Any]:
+def _make_callback(command: Command, shared: list[inspect.Parameter], ignored: Container[str]) -> Callable[..., Any]:
     own = _own_parameters(command)
     context = inspect.Parameter("context", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=typer.Context)
 
     def call(context: typer.Context, **values: Any) -> None:
         del values["help"]
         command_options = {parameter.name: values.pop(parameter.name) for parameter in shared}
-        root_options = _root_options(context)
+        root_options = {name: value for name, value in _root_options(context).items() if name not in ignored}
         if unsupported := sorted(root_options.keys() - command_options.keys()):
             flag = f"--{unsupported[0].replace('_', '-')}"
             raise exits.CommandExit(exits.USAGE, f"error: {flag}: not supported by {context.command_path}")

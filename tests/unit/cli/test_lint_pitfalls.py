@@ -4,8 +4,10 @@ import copy
 import json
 
 import pytest
+import yaml
 
 from anvilmq.manifests import foreign_references, strings
+from tests.unit.repository.tree import ROOT
 
 ARGO_VARIABLES = (
     """
@@ -262,3 +264,17 @@ def test_nested_template_that_needs_the_outer_slot_is_reported(lint, inner, argu
         inner={"params": [{"name": "target"}], "concurrency": inner, "steps": [job_step("migrate")]},
     )
     assert ["the nested template inner needs the slot" in warning for warning in warnings] == [True] * is_reported
+
+
+def test_lint_ignores_the_address_in_an_alias(shell):
+    document = json.dumps({"name": "release", "steps": [pod_step("deploy", "{{workflow.name}}")]})
+    assert "workflow.name" in shell.run("--url 127.0.0.1:1 flow template lint -", stdin=document).out
+
+
+def test_examples_have_no_warnings(shell):
+    paths = [path for path in (ROOT / "examples").rglob("*.yaml") if "chart" not in path.parts]
+    documents = [document for path in sorted(paths) for document in yaml.safe_load_all(path.read_text())]
+    templates = [one for one in documents if one and one.get("kind") == "FlowTemplate"]
+    report = json.loads(shell.run("flow template lint - -o json", stdin=yaml.safe_dump_all(templates)).out)["items"]
+    assert len(report) == len(templates) > 10
+    assert [item for item in report if item["problems"] or item["warnings"]] == []
