@@ -16,7 +16,10 @@ stage() {
         { grep -aE '^(FAILED|ERROR) [^ ]+\.py' "$log" || echo "see its output above"; } |
             cut -c1-300 | sed "s/^/$1: /" >>"$reports/failures"
     fi
-    printf '%-16s %5d s  %s\n' "$1" $((SECONDS - start)) $status | tee -a "$reports/durations"
+    {
+        printf '%-16s %5d s  %s\n' "$1" $((SECONDS - start)) $status
+        sed -n 's/^Stage took /    /p' "$log"
+    } | tee -a "$reports/durations"
 }
 
 stages() {

@@ -78,7 +78,8 @@ def test_an_invalid_url_is_reported_as_celerys_setting():
     command = [BIN / "anvilmq", "worker", "celery", "-A", APP]
     environment = os.environ | {"SHOP_SETTINGS": json.dumps(settings)}
     worker = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
-    assert (worker.returncode, f"error: {message}" in worker.stderr) == (2, True), worker.stderr
+    assert worker.returncode == 2, worker.stderr
+    assert f"error: {message}" in worker.stderr, worker.stderr
 
 
 def test_a_url_can_keep_the_default_database_of_redis_but_no_other(tmp_path):

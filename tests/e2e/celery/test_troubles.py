@@ -139,7 +139,8 @@ def test_job_why_says_when_the_worker_has_no_session(system, journal):
     wait_until(lambda: notes(journal))
     (job,) = jobs(system, "active")
     why = system.run("anvilmq", "job", "why", job.id).stdout
-    assert (why.startswith("active on worker"), "no session" in why) == (True, False)
+    assert why.startswith("active on worker")
+    assert "no session" not in why
     kill(worker)
     wait_until(lambda: system.run("anvilmq", "job", "why", job.id).stdout, lambda why: "has no session" in why)
 

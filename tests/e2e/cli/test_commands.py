@@ -184,10 +184,13 @@ def test_token_and_scopes_are_enforced(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path, settings=settings) as broker:
         commands = Commands(broker.url, tmp_path)
         without = commands.run("add", "ci-1", "n")
-        assert (without.code, "TOKEN_MISSING" in without.err) == (6, True), without
+        assert without.code == 6, without
+        assert "TOKEN_MISSING" in without.err, without
         assert commands.run("add", "ci-1", "n", "--token-file", "token").code == 0
         elsewhere = commands.run("add", "other", "n", "--token-file", "token")
-        assert (elsewhere.code, "SCOPE_MISSING" in elsewhere.err) == (6, True), elsewhere
+        assert elsewhere.code == 6, elsewhere
+        assert "SCOPE_MISSING" in elsewhere.err, elsewhere
         commands.environment["ANVILMQ_TOKEN_FILE"] = "nowhere"
         unread = commands.run("add", "ci-1", "n")
-        assert (unread.code, "--token-file (ANVILMQ_TOKEN_FILE)" in unread.err) == (2, True), unread
+        assert unread.code == 2, unread
+        assert "--token-file (ANVILMQ_TOKEN_FILE)" in unread.err, unread

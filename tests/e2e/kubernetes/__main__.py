@@ -6,6 +6,7 @@ Tests that need the chart's operator cannot run at the same time as tests that n
 import signal
 import subprocess
 import sys
+import time
 
 from pytest import ExitCode  # noqa: PT013
 
@@ -26,6 +27,16 @@ STAGES = {
 PYTEST = [sys.executable, "-m", "pytest", "--override-ini=testpaths=tests/e2e/kubernetes", "--durations=5"]
 
 
+def run_stage(markers, flags):
+    """Run the tests with these markers, and print a line that the summary of `.ci/run` repeats."""
+    progress(f"Running the tests that are {markers}")
+    report = f"--junitxml=build/junit/e2e-cluster-{markers.replace(' ', '-')}.xml"
+    start = time.monotonic()
+    code = subprocess.call([*PYTEST, report, "-m", markers, *flags])
+    print(f"Stage took {time.monotonic() - start:.0f} s: {markers}", flush=True)
+    return code
+
+
 def main(args):
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Clean up as for Ctrl-C.
     codes = {}
@@ -36,8 +47,7 @@ def main(args):
         laptop.install_busybox()
     with lifecycle.running():
         for markers, flags in STAGES.items():
-            progress(f"Running the tests that are {markers}")
-            codes[markers] = subprocess.call([*PYTEST, "-m", markers, *flags, *args])
+            codes[markers] = run_stage(markers, [*flags, *args])
         chart.start_operator()
     if failed := [stage for stage, code in codes.items() if code not in (ExitCode.OK, ExitCode.NO_TESTS_COLLECTED)]:
         raise CommandError(f"these stages failed: {', '.join(failed)}")

@@ -59,10 +59,8 @@ def test_failed_migration_stops_the_upgrade_until_it_is_repeated(release, kubect
     release.database.run("rm migrate")
     with pytest.raises(CommandError, match="wait-for-migration"):
         release.upgrade("1.15.0")
-    assert (kubectl.condition(RUN, "Succeeded")["reason"], "1.15.0" in str(kubectl.get("deployment/shop"))) == (
-        "Failed",
-        False,
-    )
+    assert kubectl.condition(RUN, "Succeeded")["reason"] == "Failed"
+    assert "1.15.0" not in str(kubectl.get("deployment/shop"))
     release.database.run("touch migrate")
     assert release.upgrade("1.15.0") == shop.release("1.15.0")
 

@@ -90,5 +90,8 @@ def test_salvage_keeps_the_readable_jobs_of_a_damaged_volume(kubectl, tmp_path):
     return_to_backup(kubectl, report["source"])
 
     lost, saved = {job["jobId"] for job in report["lostJobs"]}, job_ids(kubectl, "rows")
-    assert (added[25] in lost, len(lost) < 10, lost & saved, lost | saved) == (True, True, set(), set(added))
+    assert added[25] in lost
+    assert len(lost) < 10
+    assert lost & saved == set()
+    assert lost | saved == set(added)
     resume(kubectl)

@@ -183,7 +183,8 @@ def test_imported_cronjobs_do_at_least_as_well_as_native_ones(kubectl):
         failed = kubectl.list("pods", "twin=evidence")
         assert sorted(map(twins.side_of, failed)) == [NATIVE, OURS]
         log = pools.log(app, pairs.runs("evidence")[0])
-        assert ("the cause" in log, log[-1]) == (True, "5000")
+        assert "the cause" in log
+        assert log[-1] == "5000"
         assert any("lines were omitted" in line for line in log)
         (job,) = kubectl.list("jobs", "anvilmq.io/scheduler=evidence,anvilmq.io/queue=cronjob-evidence")
         assert "ttlSecondsAfterFinished" not in job["spec"]

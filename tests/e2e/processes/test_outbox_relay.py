@@ -44,5 +44,6 @@ def test_relay_adds_jobs_and_serves_metrics_without_any_handler(tmp_path):
         shell.leave_running(f"anvilmq outbox relay orders:app --http 127.0.0.1:{port}")
         wait_until(lambda: "anvilmq_worker_outbox_failures_total 1.0" in get("/metrics"), "the damaged row is counted")
         assert [job.payload for job in app.queue("orders").jobs_sync()] == [17]
-        assert ("\nanvilmq_outbox_rows " in get("/metrics"), get("/readyz")) == (True, "ok\n")
+        assert "\nanvilmq_outbox_rows " in get("/metrics")
+        assert get("/readyz") == "ok\n"
     assert "does not contain a valid job" in (tmp_path / "running-0.log").read_text()

@@ -188,7 +188,8 @@ async def test_commands_work_or_name_the_broker(app, broker, tmp_path):
         "flow list --before 1h": "listing flows by time",
     }.items():
         result = commands.run(*line.split())
-        assert (result.code, f"{subject} {TOO_OLD}" in result.err) == (4, True), result
+        assert result.code == 4, result
+        assert f"{subject} {TOO_OLD}" in result.err, result
     assert "commands" in commands.run("flow", "get", run.id).out
     assert commands.run("flow", "retry", run.id, "--from=load").code == 0
     assert commands.run("flow", "list", "--state=running", "--template=commands", "--output=name").out == f"{run.id}\n"
@@ -214,7 +215,8 @@ async def test_dashboard_pages_work_or_name_the_broker(app, server):
     async with http_client(server.url) as http:
         for path in (f"/flows/{run.id}", f"/flows/{run.id}/log"):
             page = await http.get(path, follow_redirects=True)
-            assert ("reading the file" in page.text, "https://logs.example.com/?job=" in page.text) == (True, True)
+            assert "reading the file" in page.text
+            assert "https://logs.example.com/?job=" in page.text
         assert (await http.get("/flows?state=running")).status_code == 200
         assert "did not record" in text_of(await http.post(f"/edit/run?name=pages&flow={run.id}"))
         assert TOO_OLD in text_of(await http.get("/flows?after=2020-01-01T00:00"))

@@ -78,7 +78,8 @@ def test_verify_downloads_into_the_temporary_directory_and_leaves_nothing(tmp_pa
     monkeypatch.setenv("TMPDIR", str(temporary))
     monkeypatch.setattr(tempfile, "tempdir", None)  # Python caches the directory.
     verify(url, lambda _: seen.update(path.stat().st_size for path in temporary.iterdir()))
-    assert (size in seen, list(temporary.iterdir())) == (True, [])
+    assert size in seen
+    assert list(temporary.iterdir()) == []
 
 
 def test_retention_stays_within_its_prefix(s3, tmp_path):

@@ -55,7 +55,8 @@ def test_verify_and_salvage_report_the_commits_that_sqlite_ignores(crashed, tmp_
         verify(str(crashed))
     report = salvage(crashed, str(tmp_path / "backups"), now_ms=1, rng=SeededRandom())
     (warning,) = report.warnings
-    assert (report.job_count, f"last {lost} transactions" in warning) == (saved, True)
+    assert report.job_count == saved
+    assert f"last {lost} transactions" in warning
 
 
 @rule("8.6")
@@ -75,7 +76,8 @@ def test_broker_starts_without_space_for_a_copy(crashed, monkeypatch):
     flip(crashed, b'{"order":5}')
     monkeypatch.setattr(volume, "space", lambda _: (100 << 20, 1 << 30))
     open_store(crashed, warnings := []).store.stop()
-    assert ("no space for a copy" in warnings[0], (crashed / damaged_log.COPY).exists()) == (True, False)
+    assert "no space for a copy" in warnings[0]
+    assert not (crashed / damaged_log.COPY).exists()
 
 
 def test_torn_commits_of_successive_power_cuts_give_no_warning(tmp_path):

@@ -138,7 +138,10 @@ def test_job_without_a_row_is_described_by_its_other_rows(released, tmp_path):
     lost = check_page(released, page, tmp_path).lost_jobs
     assert all(job.queue and job.state for job in lost)
     (keyed,) = (job for job in lost if job.idempotency_key == "k1")
-    assert (keyed.queue, keyed.name, b"retained" in keyed.data, len(keyed.job_id)) == ("keys", "retained", True, 26)
+    assert keyed.queue == "keys"
+    assert keyed.name == "retained"
+    assert b"retained" in keyed.data
+    assert len(keyed.job_id) == 26
 
 
 def test_job_with_a_damaged_payload_takes_its_flow_with_it(released, tmp_path):

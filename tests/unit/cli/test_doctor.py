@@ -54,7 +54,8 @@ def test_restores_hold_is_shown_until_the_remedy_is_applied(monkeypatch):
 def test_resume_says_that_an_earlier_broker_has_no_hold(shell, monkeypatch):
     monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"restore_hold"}))
     result = shell.run("admin resume")
-    assert (result.code, "a restore's hold needs a newer broker" in result.err) == (4, True)
+    assert result.code == 4
+    assert "a restore's hold needs a newer broker" in result.err
 
 
 @pytest.mark.parametrize(

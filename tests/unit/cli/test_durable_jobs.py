@@ -61,7 +61,8 @@ def test_retry_by_filter_skips_and_names_a_compensated_job_unless_it_is_included
     plain = broker.add()
     broker.settle(broker.claim(), "FAIL", non_retryable=True)
     preview = shell.run(f"job retry --queue mail --dry-run {output}").err
-    assert (f"job {compensated} is skipped" in preview, "1 job would be retried" in preview) == (True, True)
+    assert f"job {compensated} is skipped" in preview
+    assert "1 job would be retried" in preview
     result = shell.run(f"job retry --queue mail --yes {output}")
     assert (result.code, result.out.strip()) == (4, plain if output else "1 retried, 1 skipped")
     assert f"job {compensated} is skipped" in result.err
@@ -80,7 +81,8 @@ def test_redrive_by_filter_skips_and_names_a_compensated_job_unless_it_is_includ
     broker.add()
     broker.settle(broker.claim(), "FAIL", non_retryable=True)
     result = shell.run(f"job redrive --queue dead --yes {flags}")
-    assert (result.code, f"job {compensated} is skipped" in result.err) == (4, True)
+    assert result.code == 4
+    assert f"job {compensated} is skipped" in result.err
     (letter,) = shell.run("job list --queue dead -o name").out.split()
     if override == "ID":
         assert "are not undone or repeated: release." in shell.run(f"job redrive {letter}").err
@@ -101,8 +103,10 @@ def test_filter_skips_a_handled_failure_in_every_output_format_and_in_a_dry_run(
     preview = shell.run(f"{command} --dry-run {flags}").err
     result = shell.run(f"{command} --yes {flags}")
     assert shell.run("job list --queue mail --state waiting -o name").out.split() == [plain]
-    assert (result.code, "its workflow has continued without it" in result.err) == (4, True)
-    assert ("1 job would be " in preview, "skipping 1 job whose failure was handled" in preview) == (True, True)
+    assert result.code == 4
+    assert "its workflow has continued without it" in result.err
+    assert "1 job would be " in preview
+    assert "skipping 1 job whose failure was handled" in preview
 
 
 def test_retry_by_filter_still_works_on_a_broker_that_cannot_skip_compensated_jobs(shell, broker, monkeypatch):

@@ -198,7 +198,8 @@ def test_tree_shows_the_state_of_each_job(shell, broker):
         "1/4 finished: 1 active, 2 waiting_children, 1 completed",
     ]
     root = shell.run("flow tree --from-here --depth 1 -o json", ids["cover"]).json["root"]
-    assert (root["job"]["jobId"], "children" in root) == (ids["cover"], False)
+    assert root["job"]["jobId"] == ids["cover"]
+    assert "children" not in root
     assert {f"Flow: {flow_id} as cover, on failure fail_parent", f"Parent: {flow_id}", "Children: 1, 1 pending"} <= set(
         shell.run("job get", ids["cover"]).lines
     )

@@ -88,10 +88,13 @@ def test_a_blocked_item_is_shown_with_its_cause(shell, broker, flow_id):
     broker.block(lease, "JobRefused", "exceeded quota")
     cause = f"job {lease['job_id']} is blocked: JobRefused: exceeded quota"
     loop, item = (line for line in shell.run("flow steps", flow_id).lines if " blocked " in line)
-    assert (loop.split()[0], item.split()[0], "JobRefused: exceeded quota" in item) == ("convert", "[0]", True)
+    assert loop.split()[0] == "convert"
+    assert item.split()[0] == "[0]"
+    assert "JobRefused: exceeded quota" in item
     assert cause in shell.run("job why", flow_id).out
     progress = shell.run("flow watch --timeout 12s", flow_id).err
-    assert (progress.count(cause), "1 blocked" in progress) == (1, True)
+    assert progress.count(cause) == 1
+    assert "1 blocked" in progress
     broker.block(lease, "", "")
     assert "blocked" not in shell.run("flow steps", flow_id).out
 

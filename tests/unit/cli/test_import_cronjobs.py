@@ -42,7 +42,8 @@ def test_output_can_be_linted_but_only_kubectl_can_apply_it(shell):
     assert shell.run("schedule lint -", stdin=output).lines == ["stdin: report: ok"]
     assert shell.run("schedule lint -", stdin=output.replace("0 2 * * *", "0 25 * * *")).code == 1
     applied = shell.run("schedule apply -", stdin=output)
-    assert (applied.code, "use kubectl apply" in applied.err) == (2, True)
+    assert applied.code == 2
+    assert "use kubectl apply" in applied.err
     pooled = run(shell, cronjob(), options="--pool cronjobs").out
     assert "the WorkerPool was not checked" in shell.run("schedule lint -", stdin=pooled).err
     assert shell.run("schedule lint -", stdin=pooled.replace("kind: Queue", "kind: Qeueu")).code == 1
@@ -141,7 +142,8 @@ def test_openshift_template_is_searched_unless_it_needs_processing(shell):
     template = {"kind": "Template", "objects": [cronjob()], "parameters": [{"name": "WHEN"}]}
     assert spec_of(run(shell, template), "JobScheduler")["schedule"] == "0 2 * * *"
     result = run(shell, template | {"objects": [cronjob(schedule="${WHEN}")]})
-    assert (result.code, "oc process" in result.err) == (2, True)
+    assert result.code == 2
+    assert "oc process" in result.err
 
 
 def test_broker_accepts_the_schedulers_and_queues_of_the_pool_form(shell, broker):
@@ -235,7 +237,8 @@ def test_invalid_option_is_named(shell, options, message):
 
 def test_command_does_not_wait_for_a_terminal(shell):
     result = shell.run("import cronjobs", tty=True)
-    assert (result.code, "name a file" in result.err) == (2, True)
+    assert result.code == 2
+    assert "name a file" in result.err
 
 
 @pytest.mark.parametrize(

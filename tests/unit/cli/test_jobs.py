@@ -56,7 +56,8 @@ def test_decode_replaces_only_json_payloads(shell, broker):
     text, decoded = shell.run("job list --full -o json --decode").json["items"]
     assert decoded["decodedData"] == decoded["labels"] == {"data": "e30="}
     assert decoded["decodedResult"] == {"ok": True}
-    assert ("data" in decoded, text["data"]) == (False, "e30=")
+    assert "data" not in decoded
+    assert text["data"] == "e30="
 
 
 def test_pages_are_combined_up_to_the_limit(shell, broker, monkeypatch):

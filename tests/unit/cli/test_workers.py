@@ -189,4 +189,5 @@ def test_worker_row_combines_its_pools():
 
 def test_reload_points_to_the_command_that_has_it(shell):
     result = shell.run("worker run shop:app --reload")
-    assert (result.code, "anvilmq dev --app MODULE:APP --reload" in result.err) == (2, True)
+    assert result.code == 2
+    assert "anvilmq dev --app MODULE:APP --reload" in result.err

@@ -30,10 +30,12 @@ async def test_a_step_can_be_approved_and_the_flow_retried_from_another(site):
     form = await post(site, action(page, "approval", "edit"))
     assert "Results of the steps before it convert" in text_of(form)
     invalid = await site.http.post(action(form, "approval", "save"), data={"value": "yes"})
-    assert (invalid.status_code, "not valid JSON" in invalid.text) == (400, True)
+    assert invalid.status_code == 400
+    assert "not valid JSON" in invalid.text
     assert "The step was approved" in (await site.http.post(action(form, "approval", "save"), data={"value": "1"})).text
     late = await site.http.post(action(form, "rejection", "save"))
-    assert (late.status_code, "was already approved" in late.text) == (409, True)
+    assert late.status_code == 409
+    assert "was already approved" in late.text
     await site.work("sales")
     page = await site.http.get(f"/flows/{flow_id}")
     assert "Awaiting approval" not in text_of(page)
@@ -55,7 +57,8 @@ async def test_retry_without_the_files_of_a_deleted_workspace_is_refused(site):
     page = await site.http.get(f"/flows/{flow_id}")
     build, publish = re.findall(r'action="(/actions/retry-step\?[^"]+)"', page.text)
     refused = await site.http.post(f"{publish}&confirmed=1")
-    assert (refused.status_code, "start a new run, or retry from build" in text_of(refused)) == (409, True)
+    assert refused.status_code == 409
+    assert "start a new run, or retry from build" in text_of(refused)
     assert await site.claim(bundles.QUEUE) == []
     await confirm(site, await post(site, build))
     assert [job.name for job in await site.claim(bundles.QUEUE)] == ["build"]
@@ -64,7 +67,8 @@ async def test_retry_without_the_files_of_a_deleted_workspace_is_refused(site):
 async def test_waiting_approvals_are_listed_and_a_rejection_is_recorded(site):
     flow_id, other = await site.add_graph(), await site.add_failed_flow(1, 2)
     filtered = await site.read("/flows?state=awaiting_approval")
-    assert (f"{flow_id} Awaiting approval" in filtered, other in filtered) == (True, False)
+    assert f"{flow_id} Awaiting approval" in filtered
+    assert other not in filtered
     form = await post(site, action(await site.http.get("/approvals"), "approval", "edit"))
     await site.http.post(action(form, "rejection", "save"), data={"value": "not JSON", "reason": "<b>too risky"})
     page = await site.http.get(f"/flows/{flow_id}")
@@ -75,9 +79,11 @@ async def test_waiting_approvals_are_listed_and_a_rejection_is_recorded(site):
 
 async def test_a_loop_counts_its_items_and_names_them_by_value(site):
     page = await site.http.get(f"/flows/{await site.add_failed_loop(10)}")
-    assert ("6 completed, 4 failed" in text_of(page), text_of(page).count("albums/2030/")) == (True, 4)
+    assert "6 completed, 4 failed" in text_of(page)
+    assert text_of(page).count("albums/2030/") == 4
     items = await site.read(re.search(r'href="(/flows/\w+)">resize', page.text)[1])
-    assert ("[9] albums/2030/0009.jpg Completed" in items, items.count("albums/2030/")) == (True, 10)
+    assert "[9] albums/2030/0009.jpg Completed" in items
+    assert items.count("albums/2030/") == 10
 
 
 async def test_nested_steps_are_listed_and_clean_up_can_be_stopped(site):
@@ -93,12 +99,11 @@ async def test_nested_steps_are_listed_and_clean_up_can_be_stopped(site):
 
     await confirm(site, await post(site, action(page, "cancel-flow")))
     page = await site.http.get(f"/flows/{flow_id}")
-    assert ("Cleaning up" in text_of(page), "Clean-up times out in" in text_of(page)) == (True, True)
+    assert "Cleaning up" in text_of(page)
+    assert "Clean-up times out in" in text_of(page)
     await confirm(site, await post(site, action(page, "stop-flow")))
-    assert (f"rollout Cancelled {flow_id}" in await site.read(f"/flows/{flow_id}"), await site.claim("deploys")) == (
-        True,
-        [],
-    )
+    assert f"rollout Cancelled {flow_id}" in await site.read(f"/flows/{flow_id}")
+    assert await site.claim("deploys") == []
 
 
 async def test_the_earlier_approval_route_still_works(site):
@@ -120,7 +125,8 @@ async def test_a_large_graph_lists_every_step_without_a_drawing(site):
     root = graphs.root(graphs.step("loop", for_each=[0] * 100), *(graphs.step(f"s{n}") for n in range(800)))
     flow_id = (await site.admin.add_flow(flow_api.AddFlowRequest(root=root))).flow_id
     page = await site.http.get(f"/flows/{flow_id}")
-    assert (page.text.count('id="step-'), 'id="graph"' in page.text) == (801, False)
+    assert page.text.count('id="step-') == 801
+    assert 'id="graph"' not in page.text
 
 
 def test_boxes_do_not_overlap_and_long_arrows_pass_beside_them():

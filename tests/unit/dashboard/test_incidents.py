@@ -52,7 +52,9 @@ async def test_rows_show_the_payload_and_search_finds_errors_and_payloads(site):
     other = await site.add_failed("mail", error="ValueError: bad")
     for text in ("ConnectionError", '"order":1017'):
         page = await site.read(f"/jobs?state=failed&search={text}")
-        assert (down in page, other in page, 'paris {"order":1017}' in page) == (True, False, True)
+        assert down in page
+        assert other not in page
+        assert 'paris {"order":1017}' in page
     assert "No jobs match" in await site.read("/jobs?state=failed&before=2001-01-01T00:00")
     assert (await site.http.get("/jobs?after=yesterday")).status_code == 400
 
@@ -90,7 +92,8 @@ async def test_links_redirects_and_cookie_stay_under_the_base_path(site, path):
     async with server.serve(server.listen(port=0), site.settings, base_path="/anvil") as url, http_client(url) as http:
         assert (await http.get(path)).headers["location"] == "/anvil/login?next=%2Fqueues"
         signed_in = await http.get(url)
-        assert (signed_in.headers["location"], "Path=/anvil" in signed_in.headers["set-cookie"]) == ("/anvil/", True)
+        assert signed_in.headers["location"] == "/anvil/"
+        assert "Path=/anvil" in signed_in.headers["set-cookie"]
         page = await http.get("/anvil/jobs")
         assert {link.split("/")[1] for link in re.findall(r'(?:href|src|action)="(/[^"]*)', page.text)} == {"anvil"}
         assert 'a href="/x"' in text_of(page)

@@ -45,4 +45,5 @@ async def test_flow_page_shows_what_blocks_a_step(site, kind):
     lease, blocked = {"job_id": job.job_id, "lease_token": job.lease_token}, Blocked(reason="JobRefused", message="<b>")
     await site.admin.report_progress(ReportProgressRequest(**lease, blocked=blocked))
     text = await site.read(f"/flows/{flow_id}")
-    assert ("Blocked" in text, "JobRefused: <b>" in text) == (True, True)
+    assert "Blocked" in text
+    assert "JobRefused: <b>" in text

@@ -97,7 +97,8 @@ async def test_submitting_twice_starts_one_run_and_the_flows_are_filtered_by_tem
     [run] = await runs_of(site, "notify")
     assert locations == {f"/flows/{run.job_id}"}
     page = await site.read("/flows?template=notify")
-    assert (run.job_id in page, other in page) == (True, False)
+    assert run.job_id in page
+    assert other not in page
 
 
 @pytest.mark.parametrize(
@@ -111,7 +112,9 @@ async def test_form_explains_a_refusal_and_stays_open(site, text, message):
     await site.http.post("/save/run?name=notify", data=form | {"param-n": "1"})
     form = form if text == "2" else await form_of(site, "name=notify")
     page = text_of(await site.http.post("/save/run?name=notify", data=form | {"param-n": text}))
-    assert (message in page, "Go back" in page, len(await runs_of(site, "notify"))) == (True, True, 1)
+    assert message in page
+    assert "Go back" in page
+    assert len(await runs_of(site, "notify")) == 1
 
 
 async def test_scheduled_run_is_repeated_with_its_own_date(site):
@@ -156,7 +159,8 @@ async def test_runs_are_told_apart_by_their_parameters(site, shape):
     flow_ids = [await site.run_template("notify", account="a" * 300, day=day) for day in ("<mon>", "tue")]
     for path in ("/flows", "/template?name=notify"):
         page = await site.read(path)
-        assert ('day="<mon>"' in page, 'day="tue"' in page) == (True, True)
+        assert 'day="<mon>"' in page
+        assert 'day="tue"' in page
     assert f'Parameters account "{"a" * 300}" day "<mon>"' in await site.read(f"/flows/{flow_ids[0]}")
 
 
@@ -166,7 +170,8 @@ async def test_parameters_need_access_to_every_queue_of_the_run(site):
     flow_id = await site.run_template("notify", card="private")
     await sign_in_with(site, read=["mail"])
     page = await site.read("/flows")
-    assert (flow_id in page, "private" in page) == (True, False)
+    assert flow_id in page
+    assert "private" not in page
 
 
 async def test_template_page_shows_a_manifest_and_names_what_it_cannot_express(site):

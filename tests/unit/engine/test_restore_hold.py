@@ -34,7 +34,8 @@ async def test_no_job_starts_or_expires_and_no_scheduler_fires_until_the_broker_
         assert (await rig.broker.submit(Claim(bundles.identity(), [bundles.QUEUE], 1))).deliveries == []
         await rig.engine.advance(16_000)
         assert rig.store.counts() == {(bundles.QUEUE, State.WAITING): 1, ("other", State.WAITING): 1}
-        assert (gauge(rig), "restore_held" in capsys.readouterr().out) == (1, True)
+        assert gauge(rig) == 1
+        assert "restore_held" in capsys.readouterr().out
 
         assert [(await rig.broker.submit(ResumeBroker())).resumed for _ in range(2)] == [True, False]
         await rig.engine.advance(5_000)
@@ -42,7 +43,8 @@ async def test_no_job_starts_or_expires_and_no_scheduler_fires_until_the_broker_
             [ready],
             State.CANCELLED,
         )
-        assert (gauge(rig), ("ticks", State.WAITING) in rig.store.counts()) == (0, True)
+        assert gauge(rig) == 0
+        assert ("ticks", State.WAITING) in rig.store.counts()
 
 
 async def test_retention_continues_during_a_hold():

@@ -83,7 +83,8 @@ async def test_engine_rejection_has_item_index(harness) -> None:
 async def test_batch_level_rejection_has_no_item_index(harness, reason: str) -> None:
     harness.link.fault = Rejection(reason, "no", retry_after_ms=5)
     error = await harness.rejection("JobService/AddJobBulk", bulk(spec(), spec()))
-    assert (error.reason, "index" in error.metadata) == (reason, False)
+    assert error.reason == reason
+    assert "index" not in error.metadata
 
 
 @rule("1.10")

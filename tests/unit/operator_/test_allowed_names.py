@@ -116,7 +116,8 @@ def test_image_pattern_needs_a_literal_host(pattern):
 def test_tags_need_no_list_and_our_own_labels_stay_fixed():
     template = pod({"image": f"etl:{NAME}"}, labels={"anvilmq.io/x": NAME})
     rendered = render(template, {"images": ["example.com/a"], "labels": ["*"]}, chosen("2"))
-    assert ('"etl:2"' in rendered, NAME in rendered) == (True, True)
+    assert '"etl:2"' in rendered
+    assert NAME in rendered
 
 
 def test_handler_without_lists_is_encoded_without_the_field():

@@ -130,7 +130,8 @@ async def test_broker_on_hold_is_ready_and_says_so_until_it_resumes(harness):
     info.restore_held_at_ms = 0
     await harness.work(broker_key(NAMESPACE))
     status = harness.status("Broker", "default")
-    assert (status["reason"], "restoreHoldTime" in status) == ("Available", False)
+    assert status["reason"] == "Available"
+    assert "restoreHoldTime" not in status
 
 
 async def test_hold_on_an_older_running_broker_is_reported_without_restarting_it(harness):
@@ -139,7 +140,8 @@ async def test_hold_on_an_older_running_broker_is_reported_without_restarting_it
     template = harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]
     await harness.set_broker(backup=HOLD)
     stalled = conditions.find(harness.status("Broker", "default"), "Stalled")
-    assert (stalled["reason"], "needs a newer broker" in stalled["message"]) == ("BrokerTooOld", True)
+    assert stalled["reason"] == "BrokerTooOld"
+    assert "needs a newer broker" in stalled["message"]
     assert harness.api.get("StatefulSet", "anvilmq")["spec"]["template"] == template
 
 
@@ -153,4 +155,5 @@ async def test_older_image_that_rejects_the_hold_is_reported_as_too_old(harness)
     harness.api.put("Pod", {"metadata": metadata, "status": {"containerStatuses": [{"lastState": ended}]}})
     await harness.converge("StatefulSet", "anvilmq")
     stalled = conditions.find(harness.status("Broker", "default"), "Stalled")
-    assert (stalled["reason"], "needs a newer broker" in stalled["message"]) == ("BrokerTooOld", True)
+    assert stalled["reason"] == "BrokerTooOld"
+    assert "needs a newer broker" in stalled["message"]

@@ -47,14 +47,16 @@ async def test_a_field_that_needs_a_newer_broker_is_reported(harness, feature, s
     await harness.broker_ready()
     await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB, **step}], **spec))
     ready = conditions.find(harness.status(*TEMPLATE), "Ready")
-    assert (ready["reason"], feature in ready["message"]) == ("BrokerTooOld", True)
+    assert ready["reason"] == "BrokerTooOld"
+    assert feature in ready["message"]
 
 
 async def test_a_new_entry_in_the_table_of_features_needs_no_change_in_the_operator(harness, monkeypatch):
     monkeypatch.setitem(FEATURE_OF_FIELD, "anvilmq.v1.Step.optional", "future_feature")
     await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB, "optional": True}]))
     ready = conditions.find(harness.status(*TEMPLATE), "Ready")
-    assert (ready["reason"], "does not support future_feature" in ready["message"]) == ("BrokerTooOld", True)
+    assert ready["reason"] == "BrokerTooOld"
+    assert "does not support future_feature" in ready["message"]
 
 
 async def test_a_scheduler_sends_the_history_of_its_flow(harness):

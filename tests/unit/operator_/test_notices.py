@@ -149,7 +149,8 @@ async def test_errors_are_included_only_on_request_and_never_in_the_text(team):
     await team.tick(FAIL)
     await team.after(0)
     body = team.requests[0].body
-    assert ("no such table" in body["changes"][0]["error"], "channel" in body["text"]) == (True, False)
+    assert "no such table" in body["changes"][0]["error"]
+    assert "channel" not in body["text"]
 
 
 async def test_failure_that_ends_before_the_next_request_is_still_reported(team):
@@ -297,7 +298,8 @@ async def test_redirect_is_not_followed(team):
     team.response = {"status": 307, "headers": {"location": "/elsewhere"}}
     await team.request_test("1")
     await team.after(0)
-    assert ([request.path for request in team.requests], "redirects are not followed" in team.error()) == ([PATH], True)
+    assert [request.path for request in team.requests] == [PATH]
+    assert "redirects are not followed" in team.error()
 
 
 async def test_test_notice_says_if_there_is_no_receiver(team):

@@ -94,10 +94,8 @@ async def test_recipe_starts_its_own_version_whichever_resource_is_applied_first
         await apply(harness, "FlowRun", run)
         await apply(harness, "FlowTemplate", template)
         status = harness.status("FlowRun", f"migrate-{version}")
-        assert (status["templateHash"], "flowId" in status) == (
-            harness.status("FlowTemplate", "migrate")["appliedHash"],
-            True,
-        )
+        assert status["templateHash"] == harness.status("FlowTemplate", "migrate")["appliedHash"]
+        assert "flowId" in status
 
 
 @pytest.mark.parametrize(
@@ -175,7 +173,8 @@ async def test_retried_run_ends_with_the_new_outcome(harness, admin, is_seen_run
         await poll(harness)
         resource = model.resource("FlowRun", harness.api.get(*RUN))
         assert (harness.conditions(*RUN)["Stalled"], outcome(harness)[0]) == ("False/OK", "Running")
-        assert ("completionTime" in resource.status, plan.needs_cancellation(resource)) == (False, True)
+        assert "completionTime" not in resource.status
+        assert plan.needs_cancellation(resource)
         assert "Failed" not in resource.annotations[model.RUN_RECORD]
     await work(admin, COMPLETE)
     assert (await poll(harness))["status"] == "True"
@@ -396,7 +395,8 @@ async def test_waiting_run_gives_its_place_in_line_until_it_starts(harness, admi
     holder = await admin.run_flow_template(flow_template_service_pb2.RunFlowTemplateRequest(template="import"))
     await put_run(harness)
     message = f"the run is waiting for a concurrency slot (number 1 in line, held by {holder.flow_id})"
-    assert ((await poll(harness))["message"], "startTime" in harness.status(*RUN)) == (message, False)
+    assert (await poll(harness))["message"] == message
+    assert "startTime" not in harness.status(*RUN)
     await admin.cancel_flow(flow_service_pb2.CancelFlowRequest(flow_id=holder.flow_id))
     assert "slot" not in (await poll(harness))["message"]
 

@@ -186,7 +186,9 @@ def test_only_the_tag_or_digest_can_be_a_reference(image):
 def test_pod_of_a_dry_run_belongs_to_a_job_as_a_real_one_does():
     metadata = attempt.sample_pod(POOL, Handler("test", pod("v1")))["metadata"]
     (owner,) = metadata["ownerReferences"]
-    assert (owner["kind"], owner["controller"], "blockOwnerDeletion" in owner) == ("Job", True, False)
+    assert owner["kind"] == "Job"
+    assert owner["controller"]
+    assert "blockOwnerDeletion" not in owner
     for prefix in ("", "batch.kubernetes.io/"):
         assert (metadata["labels"][f"{prefix}job-name"], metadata["labels"][f"{prefix}controller-uid"]) == (
             owner["name"],

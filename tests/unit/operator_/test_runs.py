@@ -59,7 +59,8 @@ async def test_run_names_whatever_blocks_it(harness, admin):
     await work(admin, COMPLETE)
     await work(admin, NO_HANDLER)
     condition = await poll(harness)
-    assert (condition["reason"], "no handler for job publish" in condition["message"]) == ("Running", True)
+    assert condition["reason"] == "Running"
+    assert "no handler for job publish" in condition["message"]
     harness.api.forget()
     await poll(harness)
     assert harness.api.writes() == []

@@ -55,5 +55,6 @@ async def test_each_attempt_reads_the_url_and_errors_hide_it(tmp_path, monkeypat
             ):
                 with pytest.raises(errors.JobFailed, match=cause) as raised:
                     await send(url)
-                assert ("T0PSECRET" in str(raised.value), "127.0.0.1" in str(raised.value)) == (False, False)
+                assert "T0PSECRET" not in str(raised.value)
+                assert "127.0.0.1" not in str(raised.value)
     await sender.close()

@@ -84,4 +84,5 @@ async def test_request_that_cannot_start_gets_a_warning(harness, cause):
         harness.link.failures["TriggerScheduler"] = [errors.InvalidArgument("the payload is too large")]
     await request(harness, "a b" if cause == "invalid ID" else "1")
     await harness.settle(within_s=6)
-    assert (list(await jobs(harness)), "TriggerFailed" in harness.api.events()) == ([], True)
+    assert list(await jobs(harness)) == []
+    assert "TriggerFailed" in harness.api.events()

@@ -44,7 +44,8 @@ def install(tmp_path):
 
 def test_image_is_pushed_for_each_node_architecture_before_the_chart_is_installed(install):
     result, calls = install("registry.test/team/", "--set", "log.level=debug")
-    assert (result.returncode, "warning" in result.stderr) == (0, False), result.stderr
+    assert result.returncode == 0, result.stderr
+    assert "warning" not in result.stderr, result.stderr
     assert result.stdout.startswith("Installing registry.test/team/anvilmq:v1 in context 'staging'")
     pushes = [call.split()[-1] for call in calls if call.startswith("docker push")]
     assert pushes == ["registry.test/team/anvilmq:v1-amd64", "registry.test/team/anvilmq:v1-arm64"]
@@ -89,7 +90,8 @@ def test_failed_check_changes_nothing(install, args, failing, message):
 
 def test_tainted_nodes_do_not_decide_the_architecture(install):
     result, calls = install("registry.test", NODES="arm64 NoSchedule\narm64 PreferNoSchedule NoExecute")
-    assert (result.returncode, "set ARCHITECTURES" in result.stderr) == (2, True)
+    assert result.returncode == 2
+    assert "set ARCHITECTURES" in result.stderr
     assert not [call for call in calls if call.startswith(CHANGES)]
     _, calls = install("registry.test", NODES="arm64 NoSchedule\namd64 ")
     assert [word for call in calls for word in call.split() if "linux/" in word] == ["linux/amd64"]

@@ -53,7 +53,8 @@ def test_rejected_row_is_kept_and_holds_back_only_its_group(engine, relay, anvil
     with engine.connect() as connection:
         rejected, held = connection.scalars(sa.select(outbox.table.c.error).order_by("id"))
     assert "idempotency key" in rejected
-    assert (held, "outbox_row_rejected" in caplog.text) == ("", True)
+    assert held == ""
+    assert "outbox_row_rejected" in caplog.text
 
     app.queue("mail").obliterate_sync(confirm="mail")
     assert relay.flush() == 0

@@ -45,7 +45,8 @@ def good(queue: str = "mail") -> AddJobs:
 def test_constraint_violation_rejects_only_that_command(store: StoreDriver) -> None:
     first, second, third = outcomes(store, good(), bad(), good())
     assert isinstance(second, Rejection)
-    assert (second.reason, "jobs_priority_range" in second.message) == ("INVALID_FIELD", True)
+    assert second.reason == "INVALID_FIELD"
+    assert "jobs_priority_range" in second.message
     assert [first.first_number, third.first_number] == [1, 2]
     assert store.store.counts() == {("mail", State.WAITING): 2}
     assert [row[2] for row in store.rows()["events"]] == [1, 2]

@@ -53,7 +53,8 @@ def test_failed_migration_stops_the_sync_until_it_is_retried(app, database, kube
     commit(app, database, "2.1.0")
     for _ in range(2):
         app.wait_for("OutOfSync", "Degraded")
-        assert (app.last_sync()["phase"], "2.1.0" in str(kubectl.get("deployment/shop"))) == ("Failed", False)
+        assert app.last_sync()["phase"] == "Failed"
+        assert "2.1.0" not in str(kubectl.get("deployment/shop"))
         app.sync()
     app.wait_for("OutOfSync", "Degraded")
 

@@ -169,7 +169,8 @@ class Outage:
         for command in ("status", "doctor"):
             with check(f"{command} gives the remedy"):
                 output = plugin_output(volume, command)
-                assert (TAINT in output, "Running" in output) == (True, False)
+                assert TAINT in output
+                assert "Running" not in output
         with check("a job on the node says why it is blocked"):
             health = ("jobscheduler/forbid", "RunsHealthy")
             self.wait(lambda: VICTIM in self.pods.condition(*health)["message"], "The run names the node", 240)

@@ -92,7 +92,8 @@ def test_result_from_works_on_a_pool_and_an_unavailable_result_fails_its_reader(
         jobs = plugin.jobs_of(app, file_pipeline.flow_id(old, "reader"))
         with pytest.raises(errors.AnvilError, match="is not JSON"):
             app.handle(jobs["first"].job_id).result_sync(timeout=pools.WAIT)
-    assert (jobs["reader"].starts, "step 'reader' failed" in jobs[""].finish_message) == (0, True)
+    assert jobs["reader"].starts == 0
+    assert "step 'reader' failed" in jobs[""].finish_message
 
 
 def test_cancel_and_wait_keeps_the_run_until_its_clean_up_has_finished(old):
@@ -122,6 +123,7 @@ def test_new_commands_work_or_name_the_broker(old):
 
     with plugin.start(old, "job retry --queue flowtemplate-broken --yes --timeout 60s") as process:
         out, err = process.communicate()
-    assert (process.returncode, "this broker is too old to skip" in err) == (0, True), out + err
+    assert process.returncode == 0, out + err
+    assert "this broker is too old to skip" in err, out + err
     with pools.connected(old) as app:
         wait_until(lambda: plugin.jobs_of(app, flow_id)["load"].starts == 2, "the step runs again", 240)

@@ -83,4 +83,5 @@ async def test_signal_to_the_process_group_lets_an_isolated_handler_finish(broke
 def test_producer_under_eventlet_fails_instead_of_hanging(broker):
     code = f"import eventlet; eventlet.monkey_patch(); import anvilmq; anvilmq.Anvil({broker.url!r}).ref('q', 'n').add_sync(1)"
     result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=40)
-    assert (result.returncode, "does not support eventlet" in result.stderr) == (1, True)
+    assert result.returncode == 1
+    assert "does not support eventlet" in result.stderr

@@ -87,7 +87,8 @@ def test_only_the_owner_can_change_an_owned_template(store: StoreDriver) -> None
     assert expect_rejection(upsert(store, spec(), owner=OWNER)).reason == "NAME_CONFLICT"
     assert upsert(store, spec(), owner=OWNER, adopt=True).outcome == UpsertOutcome.UPDATED
     owned = expect_rejection(upsert(store, spec()))
-    assert (owned.reason, "template 'nightly'" in owned.message) == ("OWNED_BY_CRD", True)
+    assert owned.reason == "OWNED_BY_CRD"
+    assert "template 'nightly'" in owned.message
     older = Owner("FlowTemplate", "team", "nightly", "u1", 2)
     assert (
         upsert(store, spec(parameters=(DAY, COUNT, Parameter("z"))), owner=older).outcome

@@ -177,7 +177,8 @@ def test_too_many_items_or_no_array_fail_the_loop(store, items, problem):
 def test_results_that_are_too_large_together_are_omitted_from_the_flow(store):
     graph = add_graph(store, step("loop", data="same", for_each=[1, 2]))
     assert [graph.complete("loop", LARGE), graph.complete("loop", LARGE)] == ["same", "same"]
-    assert (b"the limit is 262144" in graph.job("loop").result, graph.result()) == (True, {})
+    assert b"the limit is 262144" in graph.job("loop").result
+    assert graph.result() == {}
 
 
 @rule("9.6")

@@ -221,7 +221,8 @@ async def test_restricted_token_cannot_share_slots_or_see_a_holder_in_another_qu
     work = step("work", job={"queue": "team"})
     template = {"name": "own", "root": root(work), "concurrency": {"name": "schema"}}
     error = await team.rejection("UpsertFlowTemplate", metadata=token, template=template)
-    assert (error.reason, "authorized for every queue" in error.message) == ("SCOPE_MISSING", True)
+    assert error.reason == "SCOPE_MISSING"
+    assert "authorized for every queue" in error.message
     await api.call("UpsertFlowTemplate", template=template)
     await store(api, name="schema")
     await run(api)
@@ -312,7 +313,8 @@ async def test_retry_that_would_start_a_handlers_job_without_the_slot_is_rejecte
     await run(api)
     for rpc, target in (("RetryFlow", {"flow_id": failed}), ("RetryJob", {"job_id": step_id})):
         error = await api.rejection(rpc, **target)
-        assert (error.reason, "concurrency slot" in error.message) == ("JOB_STATE", True)
+        assert error.reason == "JOB_STATE"
+        assert "concurrency slot" in error.message
     await api.call("RetryJobs", filter={"queue": QUEUE, "states": ["JOB_STATE_FAILED"]})
     assert (await api.work(queue="other"), await api.work()) == ([], ["work"])
     await api.call("RetryFlow", flow_id=failed)

@@ -165,7 +165,8 @@ WRITERS = [
 @pytest.mark.parametrize(("writer", "path"), WRITERS)
 def test_reading_a_result_that_a_template_omitted_fails_with_the_cause(store, writer, path, form):
     graph = run_with_two_large_results(store, writer, f"$(steps.a.{form.format(path)})")
-    assert (graph.states()["b"], TOO_LARGE in graph.job("b").finish_message) == ("failed", True)
+    assert graph.states()["b"] == "failed"
+    assert TOO_LARGE in graph.job("b").finish_message
 
 
 @rule("9.3")

@@ -53,7 +53,9 @@ async def test_job_keeps_its_first_version_or_is_held(shop, first, second, reaso
     shop.version = first
     async with shop.started(work, max_starts=2, on_final_failure=lambda *_: shop.effects.append("failed")) as handle:
         held = await shop.resume(handle, second)
-        assert (reason in held, bool(held), "ship" in shop.effects) == (True, bool(reason), not reason)
+        assert reason in held
+        assert bool(held) == bool(reason)
+        assert ("ship" in shop.effects) == (not reason)
         assert await shop.resume(handle, first) == ""
         assert await handle.state() == "completed"
     assert shop.effects == ["check"] * (first != "old") + ["ship"]

@@ -148,7 +148,8 @@ async def test_any_unreached_work_holds_any_new_work(shop, form, saved_work, new
         await handle.promote()
         await shop.env.advance("3s")
         assert "has not reached 'saved'" in (await held_reasons(shop))[0]
-        assert ("new" in shop.effects, len(await shop.env.jobs())) == (False, 2 if saved_work == "call" else 1)
+        assert "new" not in shop.effects
+        assert len(await shop.env.jobs()) == (2 if saved_work == "call" else 1)
 
 
 @rule("10.13")
