@@ -18,6 +18,7 @@ from anvilmq_broker.domain.queues import throttling
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 from anvilmq_broker.engine.leases import Lease
+from anvilmq_broker.engine.name_metrics import FAILURES, NameMetrics
 from anvilmq_broker.engine.queue_history import BOUNDS_S, Activity, QueueHistory
 from anvilmq_broker.engine.sessions import Sessions
 from anvilmq_broker.metrics import Counter, Gauge, Histogram, Labels
@@ -35,6 +36,7 @@ class Telemetry:
     def __init__(self) -> None:
         self._log = structlog.get_logger("anvilmq.engine")
         self._queues = metrics.QueueNames()
+        self._names = NameMetrics()
         self.history = QueueHistory(self.queue_totals)
         self.read_counts: Callable[[], dict[tuple[str, int], int]] = dict
         """Returns the committed number of jobs by queue and state. The engine sets it when it opens the store."""
@@ -194,8 +196,10 @@ class Telemetry:
         """Record how long the started jobs had been waiting."""
         # Many jobs in a batch have the same timestamps. Group them and update the histogram once per group.
         waits: dict[tuple[str, int, bool], int] = {}
+        names: dict[tuple[str, str], None] = {}
         for effect in starts:
             delivery, since_ms = effect.delivery, effect.run_at_ms
+            names[delivery.queue, delivery.name] = None
             created_ms = delivery.created_ms
             if not since_ms:
                 if delivery.starts != 1:
@@ -203,6 +207,8 @@ class Telemetry:
                 since_ms = created_ms
             kind = (delivery.queue, since_ms, effect.run_at_ms > created_ms)
             waits[kind] = waits.get(kind, 0) + 1
+        for queue, name in names:
+            self._names.labels(self._queues(queue), name)
         for (queue, since_ms, delayed), count in waits.items():
             labels, waited = self._labels_of(queue), max(0.0, (now_ms - since_ms) / 1000)
             self._wait.observe(waited, labels, count)
@@ -220,19 +226,20 @@ class Telemetry:
             runs[started_at_ms] = runs.get(started_at_ms, 0) + 1
         labels = self._labels_of(queue)
         for started_at_ms, times in runs.items():
-            self._ran(now_ms - started_at_ms, labels, times)
+            self._ran(now_ms - started_at_ms, labels, effect.name, _COMPLETED, times)
 
     def freed(self, effect: protocol.Freed, now_ms: int) -> None:
         """Count a finished attempt, unless it was never delivered to a worker."""
         if not effect.outcome:
             return
         self._attempts.add(self._outcome_of(effect.queue, effect.outcome))
-        self._ran(now_ms - effect.started_at_ms, self._labels_of(effect.queue), 1)
+        self._ran(now_ms - effect.started_at_ms, self._labels_of(effect.queue), effect.name, effect.outcome, 1)
 
-    def _ran(self, elapsed_ms: int, labels: Labels, times: int) -> None:
+    def _ran(self, elapsed_ms: int, labels: Labels, name: str, outcome: int, times: int) -> None:
         seconds = max(0.0, elapsed_ms / 1000)
         self._run.observe(seconds, labels, times)
         self._fine_run.observe(seconds, labels, times)
+        self._names.record(labels[0], name, _OUTCOMES[outcome], seconds, times)
 
     def ended(self, effect: protocol.Ended) -> None:
         """Count a job that reached a terminal state."""
@@ -268,6 +275,7 @@ class Telemetry:
             cached.clear()
         if self._queues.release(queue):
             metrics.drop_queue(self, queue)
+            self._names.forget(queue)
             self._charted.discard(queue)
             self.history.forget(queue)
 
@@ -368,7 +376,7 @@ class Telemetry:
             waiting,
             *(_volume_gauges(sizes) if sizes is not None else ()),
         ]
-        return [family.family() for family in families] + metrics.collect(self)
+        return [family.family() for family in families] + metrics.collect(self) + metrics.collect(self._names)
 
     def _group_gauge(self, counts: dict[tuple[str, GroupState], int]) -> Gauge:
         gauge = Gauge(
@@ -395,7 +403,7 @@ class Telemetry:
         for (queue, state, _), count in self._finished.values.items():
             jobs[queue, state] += int(count)
         for (queue, outcome), count in self._attempts.values.items():
-            jobs[queue, "failed_attempts"] += int(count) if outcome in ("failed", "timed_out", "stalled") else 0
+            jobs[queue, "failed_attempts"] += int(count) if outcome in FAILURES else 0
         for (queue, job_state), number in self.read_counts().items():
             if job_state in (State.WAITING, State.DELAYED) and self._queues(queue) == queue:
                 jobs[queue, "backlog"] += number

@@ -107,6 +107,7 @@ class Freed(msgspec.Struct, frozen=True):
     """A lease ended. `outcome` is an AttemptOutcome, or 0 if the job was never delivered."""
 
     queue: str
+    name: str
     number: int
     token: str
     outcome: int
@@ -114,12 +115,13 @@ class Freed(msgspec.Struct, frozen=True):
 
 
 class Completed(msgspec.Struct, frozen=True):
-    """Several jobs completed. This is a cheaper equivalent of one Freed and one Ended per job.
+    """Several jobs of one name completed. This is a cheaper equivalent of one Freed and one Ended per job.
 
     Each entry in `jobs` is (number, created_ms, token, started_at_ms).
     """
 
     queue: str
+    name: str
     jobs: list[tuple[int, int, str, int]]
 
 
@@ -341,7 +343,7 @@ def effects_of(change: Change) -> list[Effect]:
         effects.append(Interrupted(after.number, after.created_ms, before.token, cause, after.finish_message))
     if before.token is not None and after.token is None:
         outcome = change.attempt_outcome
-        effects.append(Freed(after.queue, after.number, before.token, outcome, before.started_at_ms))
+        effects.append(Freed(after.queue, after.name, after.number, before.token, outcome, before.started_at_ms))
     if change.ended:
         effects.append(Ended(after.queue, after.number, after.created_ms, int(after.state), after.finish_reason))
     elif after.ready_at_ms is not None and not after.group_id:

@@ -161,7 +161,7 @@ def expand(effect: protocol.Effect) -> list[protocol.Effect]:
         one
         for number, created_ms, token, started_at_ms in effect.jobs
         for one in (
-            protocol.Freed(effect.queue, number, token, state.AttemptOutcome.COMPLETED, started_at_ms),
+            protocol.Freed(effect.queue, effect.name, number, token, state.AttemptOutcome.COMPLETED, started_at_ms),
             protocol.Ended(effect.queue, number, created_ms, state.State.COMPLETED, state.FinishReason.COMPLETED),
         )
     ]

@@ -54,7 +54,9 @@ async def test_gauges_show_pauses_and_limits():
 
 async def test_series_exist_before_their_first_event():
     def series(rig):
-        return {(family.name, *sample.labels) for family in rig.engine.snapshot() for sample in family.samples}
+        # The series of a job name are created when its first job starts.
+        families = [family for family in rig.engine.snapshot() if "name" not in family.label_names]
+        return {(family.name, *sample.labels) for family in families for sample in family.samples}
 
     async with Rig() as rig:
         assert {("anvilmq_flows_created_total",), ("anvilmq_scheduler_ticks_total", "missed")} <= series(rig)

@@ -153,7 +153,7 @@ def test_final_failure_emits_freed_and_ended_effects(store: StoreDriver) -> None
     running = store.start()
     store.settle_one(fail(running, non_retryable=True))
     assert store.effects == [
-        protocol.Freed("mail", added.number, running.token, AttemptOutcome.FAILED, store.now_ms),
+        protocol.Freed("mail", running.name, added.number, running.token, AttemptOutcome.FAILED, store.now_ms),
         protocol.Ended("mail", added.number, added.created_ms, State.FAILED, FinishReason.NON_RETRYABLE),
     ]
 

@@ -351,7 +351,9 @@ def test_stall_emits_freed_and_queued_effects(store: StoreDriver) -> None:
     store.stall(running)
     freed, queued, setback = store.effects
     assert setback == protocol.Setback("mail", added, failed=False)
-    assert freed == protocol.Freed("mail", added.number, running.token, AttemptOutcome.STALLED, store.now_ms)
+    assert freed == protocol.Freed(
+        "mail", running.name, added.number, running.token, AttemptOutcome.STALLED, store.now_ms
+    )
     assert isinstance(queued, protocol.Queued)
     assert queued.ready_at_ms <= store.now_ms
 

@@ -87,7 +87,7 @@ def _release_resources(tx: Transaction, job: Job) -> list[Effect]:
     if job.token is not None:
         cause = InterruptCause.REMOVED
         effects.append(protocol.Interrupted(job.number, job.created_ms, job.token, cause))
-        effects.append(protocol.Freed(job.queue, job.number, job.token, 0, job.started_at_ms))
+        effects.append(protocol.Freed(job.queue, job.name, job.number, job.token, 0, job.started_at_ms))
         tx.staged.ended.add(job.token)
     log_removal(job, tx.log)
     if job.deduplication is not None and not job.terminal:

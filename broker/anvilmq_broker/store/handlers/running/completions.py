@@ -45,7 +45,7 @@ class Completions:
         staged, known = self._tx.staged, self._tx.cache.running
         started, ended, seen, event_groups = staged.started, staged.ended, self._seen, self._event_groups
         states, rest = bytearray(len(command.items)), list[int]()
-        by_queue: dict[str, list[tuple[int, int, str, int]]] = {}
+        by_name: dict[tuple[str, str], list[tuple[int, int, str, int]]] = {}
         for index, item in enumerate(command.items):
             number, token = item.number, item.token
             running = started.get(token) or known.get(token)
@@ -75,9 +75,9 @@ class Completions:
             event_key = (queue.id, name, running.worker_id)
             _, jobs = event_groups.get(event_key) or event_groups.setdefault(event_key, (queue, []))
             jobs += (number, created, running.attempt)
-            done = by_queue.get(queue.name)
+            done = by_name.get((queue.name, name))
             if done is None:
-                done = by_queue[queue.name] = []
+                done = by_name[queue.name, name] = []
             done.append((number, created, token, running.started_at_ms))
             if running.group_id:
                 self._tx.touch_group(queue.id, running.group_id, -1)
@@ -85,7 +85,11 @@ class Completions:
                 self._results.append((number, item.result_content_type or None, item.result))
             if key := running.key:
                 (self._singletons if flags & schema.SINGLETON else self._retained).append((queue.id, name, key, number))
-        return states, rest, [protocol.Completed(queue_name, jobs) for queue_name, jobs in by_queue.items()]
+        return (
+            states,
+            rest,
+            [protocol.Completed(queue_name, name, jobs) for (queue_name, name), jobs in by_name.items()],
+        )
 
     def write(self) -> list[Effect]:
         """Write the completions and return their effects on parent jobs."""
