@@ -31,6 +31,8 @@ from anvilmq_common.references import SubstitutionError
 
 _MIN_UNITS: Final = 100
 """The least budget that a wave gets for results and items, even if loading its nodes used up the budget."""
+_SLOT_UNITS: Final = 4
+"""The cost of the statements that one limited graph needs to find out whether it may start."""
 _OWNERS: Final = (StepKind.ROOT, StepKind.TEMPLATE)
 
 Sources = Mapping[str, Source]
@@ -306,6 +308,8 @@ class Wave:
             step, created, cost = self._expander.add_template(job, node, parameters)
             self._set_payload(job, parameters)
             self._spent += cost
+        if step.concurrency:
+            self._spent += _SLOT_UNITS
         if step.concurrency and not job.is_stopping and not slots.take(self._tx, job, step.concurrency):
             if not job.awaits_slot:
                 self._changes.append(slot_rules.wait(job, step.concurrency, created, self._tx.now_ms))
