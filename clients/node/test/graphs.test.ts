@@ -273,6 +273,10 @@ test("a property of a reference or a step throws, instead of omitting an option"
   assert.match((await warned)[0].message, /Use .at\("path"\)/);
 });
 
+test("a tool that inspects the package's exports, such as an automatic mock, can probe a reference", () => {
+  for (const name of ["__esModule", "_isMockFunction", "prototype"]) assert.equal(Reflect.get(item, name), undefined);
+});
+
 test("any joins branches if their results are optional", async (t) => {
   const { queueName, flows, work } = setup(t);
   work((job) => job.name);

@@ -34,6 +34,16 @@ test("progress is merged only beyond 1,000 unsent values, with one warning", asy
   assert.match(String(warnings[0]), /some values are skipped/);
 });
 
+test("replacing a progress value that is too large for its event causes one warning", async (t) => {
+  const warnings = recordWarnings(t);
+  const job = await newQueue(t).add("job", {});
+  await job.updateProgress("x".repeat(2000));
+  assert.deepEqual(warnings, []);
+  await Promise.all(["a", "b", "c"].map((letter) => job.updateProgress(letter.repeat(2000))));
+  assert.equal(warnings.length, 1);
+  assert.match(String(warnings[0]), /over 1,024 characters/);
+});
+
 test("a job without a lease also reports each value", async (t) => {
   const queue = newQueue(t);
   const events = closeAfter(t, new QueueEvents(queue.name));

@@ -20,7 +20,12 @@ pytestmark = pytest.mark.timeout(2 * applications.TIMEOUT)
 
 VITEST_SUITE = """
 import { Queue, Worker } from "@anvilmq/client";
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
+
+test("can mock the package", async () => {
+  const mocked = await vi.importMock("@anvilmq/client");
+  expect(vi.isMockFunction(mocked.Queue)).toBe(true);
+});
 
 test("doubles a number", { timeout: 60_000 }, async () => {
   // Without the setup, the client would try its default address.
@@ -112,4 +117,4 @@ def test_vitest_starts_a_temporary_broker(tmp_path):
         for block in snippets.read("docs/howto/node.md", "## Test with a temporary broker", "## What only"):
             if block.title:
                 shell.write(block)
-        shell.type(snippets.Command("npx vitest run double.spec.mjs", "…Tests  1 passed…"))
+        shell.type(snippets.Command("npx vitest run double.spec.mjs", "…Tests  2 passed…"))

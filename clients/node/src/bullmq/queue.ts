@@ -431,9 +431,10 @@ export class Queue<
   async removeJobScheduler(id: string): Promise<boolean> {
     const scheduler = await this.#findOwnScheduler(id);
     if (!scheduler) return false;
-    await this[internal.connection].call("DeleteScheduler", { name: scheduler.name, allowMissing: true });
-    await removeDueRun(this[internal.connection], scheduler);
-    return true;
+    const connection = this[internal.connection];
+    const { deleted } = await connection.call("DeleteScheduler", { name: scheduler.name, allowMissing: true });
+    await removeDueRun(connection, scheduler);
+    return deleted;
   }
 
   /** Lists the schedulers in BullMQ 5's format, whichever method created them. */

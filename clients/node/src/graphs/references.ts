@@ -29,8 +29,8 @@ const checkLimit = check("a number or a reference", (value) => Number.isFinite(v
 let encodingStep = false;
 /** @internal The key of a reference's name, which must not look like a field of its value. */
 export const PATH = Symbol("path");
-/** The properties that promises, `util.inspect` and test frameworks look for on any object. */
-const PROBED_PROPERTY = /^(?:then|href|asymmetricMatch|nodeType|\$\$.*|@@.*)$/;
+/** The properties that promises, `util.inspect` and test frameworks, including their mocks, look for on any object. */
+const PROBED_PROPERTY = /^(?:then|href|asymmetricMatch|nodeType|prototype|__esModule|_isMockFunction|\$\$.*|@@.*)$/;
 
 /** @internal Makes an unknown property throw. As undefined, it would silently omit an option such as `when`. */
 export function rejectUnknownProperties<T>(prototype: T, explain: (instance: T, name: string) => string): void {

@@ -9,6 +9,8 @@ import { chunks } from "../transport/batches";
 import type { Connection } from "../transport/connection";
 
 const MAX_PROGRESS_BYTES = 64 << 10;
+/** The broker's event log does not store a longer value. */
+const MAX_EVENT_PROGRESS_LENGTH = 1024;
 /** Limits on the progress values of one job that wait to be sent. */
 const MAX_QUEUED_VALUES = 1000;
 const MAX_QUEUED_BYTES = 4 << 20;
@@ -16,15 +18,16 @@ const MAX_LINE_LENGTH = 4 << 10;
 const MAX_LINES_PER_REQUEST = 100;
 export const MAX_STORED_LINES = 1000;
 
-let hasWarnedOfMerging = false;
+const TOO_FAST =
+  "reports progress faster than it can be stored, so some values are skipped. Await updateProgress to keep all of them.";
+const TOO_LARGE =
+  "reports progress values of over 1,024 characters, whose events have the latest value instead. Report smaller values to keep all of them.";
+const emittedWarnings = new Set<string>();
 
-function warnOfMerging(jobId: string): void {
-  if (hasWarnedOfMerging) return;
-  hasWarnedOfMerging = true;
-  process.emitWarning(
-    `Job ${jobId} reports progress faster than it can be stored, so some values are skipped. Await updateProgress to keep all of them.`,
-    "AnvilMQWarning",
-  );
+function warnOnce(jobId: string, problem: string): void {
+  if (emittedWarnings.has(problem)) return;
+  emittedWarnings.add(problem);
+  process.emitWarning(`Job ${jobId} ${problem}`, "AnvilMQWarning");
 }
 
 class Batch {
@@ -56,7 +59,9 @@ export class Reporter {
     if (bytes > MAX_PROGRESS_BYTES) throw new RangeError("progress: must be at most 64 KiB of JSON");
     const batch = this.#batch();
     const isFull = batch.progressValues.length >= MAX_QUEUED_VALUES || batch.progressBytes >= MAX_QUEUED_BYTES;
-    if (keepsEarlier && isFull) warnOfMerging(this.jobId);
+    if (keepsEarlier && isFull) warnOnce(this.jobId, TOO_FAST);
+    const previous = batch.progressValues.at(-1) ?? "";
+    if (keepsEarlier && previous.length > MAX_EVENT_PROGRESS_LENGTH) warnOnce(this.jobId, TOO_LARGE);
     if (!keepsEarlier || isFull) batch.progressValues.pop();
     batch.progressValues.push(json);
     batch.progressBytes += bytes;

@@ -244,6 +244,7 @@ test("finished jobs are kept by count and age, or as the worker says", async (t)
 test("waitUntilFinished returns the result, the error or a timeout", async (t) => {
   const { queue, work, listen } = setup(t);
   const events = await listen();
+  await events.waitUntilReady();
   const [good, bad, slow] = (await queue.addBulk(named("good", "bad", "slow"))) as [Bull.Job, Bull.Job, Bull.Job];
   const removed = await queue.add("good", {}, { removeOnComplete: true, lifo: true });
   const outcomes = Promise.all([
@@ -252,6 +253,8 @@ test("waitUntilFinished returns the result, the error or a timeout", async (t) =
     assert.rejects(bad.waitUntilFinished(events), { message: "broken" }),
   ]);
   await assert.rejects(slow.waitUntilFinished(events, 100), /timed out before finishing/);
+  // Each wait first reads its job, which must not have been removed by then.
+  assert.equal(await removed.getState(), "waiting");
   work((job) => (job.name === "slow" ? hang() : job.name === "bad" ? fail() : succeed()));
   assert.deepEqual(await outcomes, ["done", "done", undefined]);
   assert.equal(await good.waitUntilFinished(events), "done");

@@ -196,3 +196,10 @@ test("time zones in any case, offsets and macros give the same times", async (t)
     assert.deepEqual([repeat, (await queue.getJobScheduler(`s${index}`))?.next], [repeat, Date.parse(`${next}Z`)]);
   }
 });
+
+test("only one of two concurrent removals reports that it removed the scheduler", async (t) => {
+  const { queue } = setup(t);
+  await queue.upsertJobScheduler("hourly", { every: HOUR });
+  const results = await Promise.all([queue.removeJobScheduler("hourly"), queue.removeJobScheduler("hourly")]);
+  assert.deepEqual(results.sort(), [false, true]);
+});
