@@ -188,9 +188,12 @@ test("time zones in any case, offsets and macros give the same times", async (t)
     [{ pattern: "0 3 * * *", tz: "asia/kolkata" }, "2095-01-01T21:30"],
     [{ pattern: "0 3 * * *", tz: "UTC-5" }, "2095-01-02T08:00"],
     [{ pattern: "0 3 * * THU", tz: "UTC", offset: -1 }, "2095-01-06T03:00"],
-    [{ pattern: "@weekdays", tz: "UTC" }, "2095-01-03T00:00"],
-    [{ pattern: "@weekends", tz: "UTC" }, "2095-01-02T00:00"],
   ];
+  // BullMQ 5's cron parser lacks these macros.
+  if (!isBullmq5) {
+    cases.push([{ pattern: "@weekdays", tz: "UTC" }, "2095-01-03T00:00"]);
+    cases.push([{ pattern: "@weekends", tz: "UTC" }, "2095-01-02T00:00"]);
+  }
   for (const [index, [repeat, next]] of cases.entries()) {
     await queue.upsertJobScheduler(`s${index}`, { ...repeat, startDate });
     assert.deepEqual([repeat, (await queue.getJobScheduler(`s${index}`))?.next], [repeat, Date.parse(`${next}Z`)]);
