@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
@@ -117,7 +118,9 @@ class Stopping:
             return None
         # The broker no longer knows the place of a job that was deleted by force, or by a retry of its loop.
         for job_id in self._watches.unfollowed_jobs(self._job.flow_id):
-            if await self._cluster.shared.read(("removed", job_id), partial(self._is_removed, job_id)):
+            # Most of these belong to other replicas, and asking about them for each pod would grow with a loop.
+            read = partial(self._is_removed, job_id)
+            if await self._cluster.shared.read(("removed", job_id), read, since=-math.inf):
                 unsettled.add(job_id)
         return unsettled
 
