@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import secrets
 import subprocess
 from collections.abc import Iterator, Sequence
@@ -28,6 +29,7 @@ _CONTROLLERS: Final = (
 )
 _CONTROLLER_QPS: Final = 1_000
 """At the default of 20 requests per second, the Job controller would limit a loop to about four pods per second."""
+_FRUGAL_FLAGS: Final[dict[str, object]] = {"enable-priority-and-fairness": "false"}
 _AUDIT_POLICY: Final = {
     "apiVersion": "audit.k8s.io/v1",
     "kind": "Policy",
@@ -69,8 +71,11 @@ class ControlPlane:
 
 
 @contextmanager
-def running(directory: Path, chart_directory: Path) -> Iterator[ControlPlane]:
-    """Start an empty control plane, and apply the chart's default manifests to it."""
+def running(directory: Path, chart_directory: Path, *, is_measured: bool = True) -> Iterator[ControlPlane]:
+    """Start an empty control plane, and apply the chart's default manifests to it.
+
+    One that is not measured saves CPU time, and has no audit log.
+    """
     packages.install_clients()
     packages.install_from_conda(_PREFIX, *_PACKAGES)
     plane = ControlPlane(directory)
@@ -80,11 +85,14 @@ def running(directory: Path, chart_directory: Path) -> Iterator[ControlPlane]:
         def start(program: str, flags: dict[str, object]) -> None:
             command = [str(_PREFIX / "bin" / program), *(f"--{name}={value}" for name, value in flags.items())]
             log = stack.enter_context((directory / f"{program}.log").open("wb"))
-            stack.callback(stack.enter_context(subprocess.Popen(command, stdout=log, stderr=log)).kill)
+            environment = None if is_measured else os.environ | {"GOGC": "400"}
+            stack.callback(stack.enter_context(subprocess.Popen(command, stdout=log, stderr=log, env=environment)).kill)
 
         etcd, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
         start("etcd", _etcd_flags(directory, etcd, peer))
-        start("kube-apiserver", _api_server_flags(plane, etcd))
+        start(
+            "kube-apiserver", _api_server_flags(plane, etcd) | (_audit_flags(plane) if is_measured else _FRUGAL_FLAGS)
+        )
         wait_until(lambda: plane.kubectl("get", "--raw=/readyz"), "the API server is ready")
         for namespace in (chart.NAMESPACE, NAMESPACE):
             plane.kubectl("create", "namespace", namespace)
@@ -122,9 +130,8 @@ def _etcd_flags(directory: Path, url: str, peer_url: str) -> dict[str, object]:
 
 
 def _api_server_flags(plane: ControlPlane, etcd_url: str) -> dict[str, object]:
-    tokens, policy = plane.directory / "tokens.csv", plane.directory / "audit-policy.json"
+    tokens = plane.directory / "tokens.csv"
     tokens.write_text(f"{plane.token},admin,admin,system:masters\n")
-    policy.write_text(json.dumps(_AUDIT_POLICY))
     return {
         "etcd-servers": etcd_url,
         "bind-address": "127.0.0.1",
@@ -139,9 +146,13 @@ def _api_server_flags(plane: ControlPlane, etcd_url: str) -> dict[str, object]:
         "service-account-key-file": plane.certificate,
         "service-account-signing-key-file": plane.key,
         "service-cluster-ip-range": "10.96.0.0/24",
-        "audit-policy-file": policy,
-        "audit-log-path": plane.audit_log,
     }
+
+
+def _audit_flags(plane: ControlPlane) -> dict[str, object]:
+    policy = plane.directory / "audit-policy.json"
+    policy.write_text(json.dumps(_AUDIT_POLICY))
+    return {"audit-policy-file": policy, "audit-log-path": plane.audit_log}
 
 
 def _controller_flags(plane: ControlPlane) -> dict[str, object]:

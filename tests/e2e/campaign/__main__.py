@@ -1,0 +1,46 @@
+"""Runs many histories of the cluster campaign, and prints the story of each one that fails."""
+
+import argparse
+import shutil
+import signal
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.e2e.campaign import history
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--first", type=int, default=0, help="First seed.")
+    parser.add_argument("--seeds", type=int, default=60, help="Number of seeds.")
+    parser.add_argument("--parallel", type=int, default=6, help="Number of histories that run at a time.")
+    parser.add_argument(
+        "--patience", type=float, default=history.PATIENCE_S, help="Seconds without progress before a history fails."
+    )
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # This lets the histories stop their processes.
+    directory = Path(tempfile.mkdtemp(prefix="anvilmq-campaign-"))
+    outcomes = []
+
+    def report(outcome):
+        outcomes.append(outcome)
+        if outcome.problems:
+            print(outcome.report())
+        verdict = "failed" if outcome.problems else "passed"
+        print(
+            f"Seed {outcome.seed} {verdict} with {outcome.pods} pods ({len(outcomes)} of {options.seeds})", flush=True
+        )
+
+    seeds = range(options.first, options.first + options.seeds)
+    history.run(directory, seeds, options.parallel, report, patience_s=options.patience)
+    failed = [outcome.seed for outcome in outcomes if outcome.problems]
+    if not failed:
+        shutil.rmtree(directory)
+        return 0
+    print(f"These seeds failed: {failed}. The logs of their processes are in {directory}.")
+    return 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

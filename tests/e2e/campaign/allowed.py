@@ -1,0 +1,83 @@
+"""The documented exceptions to the properties in `checks`. Each function names the rules that allow its cases."""
+
+from tests.e2e.campaign.record import condition
+
+_REACTION_S = 5.0
+"""The time that a process on a busy machine may need to act on what it has seen."""
+
+
+def overlap(record, earlier, later):
+    # handlers.md, "Pod failures": Kubernetes itself starts a second pod if a Job is resumed before the runner stops it.
+    if earlier.kubernetes_job == later.kubernetes_job and not record.has_action("delete", earlier.kubernetes_job):
+        return True
+    # runner/DESIGN.md: a runner that freezes for longer than its lease can create a Job that was already on its way.
+    is_simultaneous = later.started_at - earlier.started_at < _REACTION_S
+    return is_simultaneous and record.was_down("runner", earlier.started_at - _REACTION_S, earlier.started_at)
+
+
+def repetition(record, earlier, later):
+    # Rules 9.9 and 9.15: a user asked for it.
+    if record.has_action("retry", earlier.run, end=later.started_at):
+        return True
+    # handlers.md, "Pod failures": deleting a Job, or the template that owns it, deletes the record of its outcome.
+    owner = earlier.position.split("/")[-2:][0]
+    if record.has_action("delete", earlier.kubernetes_job) or record.has_action("delete", owner, earlier.started_at):
+        return True
+    # retries.md: the broker ends an attempt at its timeout, even if its pod has finished and no runner has said so yet.
+    if earlier.time_limit == "attemptTimeoutSeconds" and later.attempt > earlier.attempt:
+        return True
+    # handlers.md, "Pod failures": a pod that is deleted in the second in which it exits counts as disrupted.
+    if earlier.deleted_at - earlier.ended_at < 1.1:
+        return True
+    # handlers.md, "Pod failures": a failure counts only if a runner saw it before the pod was deleted.
+    was_deleted = earlier.deleted_at < later.started_at
+    return was_deleted and record.was_down("runner", earlier.ended_at - _REACTION_S, earlier.deleted_at + _REACTION_S)
+
+
+def overtaking(record, earlier, later):
+    """Return whether a FlowRun may start before one that was created earlier."""
+    # operator.md, "Reconciliation": within one second, the order depends on whether the operator was keeping up.
+    first, second = earlier["metadata"], later["metadata"]
+    if first["creationTimestamp"] == second["creationTimestamp"] and first["name"] > second["name"]:
+        return True
+    # operator.md, "Reconciliation": a FlowRun whose template is not ready is passed over.
+    template = earlier["spec"]["templateRef"]["name"]
+    if template == later["spec"]["templateRef"]["name"]:
+        return False
+    created_at = record.versions[first["name"]][0][0]
+    submitted_at = next(at for at, run in record.versions[second["name"]] if run and "flowId" in run.get("status", {}))
+    versions = record.versions[template]
+    before = [version for at, version in versions if at < created_at - _REACTION_S][-1:] or [None]
+    during = [version for at, version in versions if created_at - _REACTION_S <= at <= submitted_at + _REACTION_S]
+    was_refused = record.has_had_reason(first["name"], "TemplateNotReady")
+    return was_refused or not all(version and is_ready(version) for version in before + during)
+
+
+def waiting_run(record, run):
+    # conditions.md, TemplateNotReady: a FlowRun waits for its template without a time limit.
+    template = record.live["flowtemplates"].get(run["spec"]["templateRef"]["name"])
+    is_waiting = condition(run, "Succeeded").get("reason") == "TemplateNotReady"
+    return is_waiting and not (template and is_ready(template))
+
+
+def other_conditions(record, definition):
+    """Return whether a definition may differ from a clean apply."""
+    used = getattr(definition, "template", None) or getattr(definition, "nested", None)
+    if used is None:
+        return False
+    if live := record.live["flowtemplates"].get(used.name):
+        # operator.md, "Reconciliation": if the broker rejects a template, the version that it has stored keeps running.
+        return not is_ready(live) and record.has_had_reason(used.name, "Applied")
+    # operator.md, "Deletion": the broker keeps a deleted template for as long as a scheduler uses it.
+    schedulers = record.live["jobschedulers"].values()
+    return any(one["spec"].get("flow", {}).get("templateRef", {}).get("name") == used.name for one in schedulers)
+
+
+def silence(record, name):
+    """Return whether a failure of a definition's run may be missing from the notices."""
+    # monitoring.md: a notice is about a resource, and a deleted one no longer has any runs.
+    return record.has_action("delete", name)
+
+
+def is_ready(definition):
+    return condition(definition, "Ready").get("status") == "True"

@@ -1,0 +1,152 @@
+"""Runs histories on one control plane, each in its own namespace."""
+
+import asyncio
+import contextlib
+import time
+import traceback
+from pathlib import Path
+from typing import NamedTuple
+
+from anvilmq import errors
+from anvilmq_proto.v1 import flow_service_pb2 as flows
+from anvilmq_proto.v1 import job_service_pb2 as jobs
+from bench.pod_scale import control_plane
+from bench.pod_scale.api import connect, path
+from tests.e2e.campaign import allowed, checks, manifests
+from tests.e2e.campaign.events import Events, path_of
+from tests.e2e.campaign.installation import Installation, until
+from tests.e2e.campaign.record import Record, condition
+
+EVENTS = 30
+PATIENCE_S = 90
+"""A history fails to converge if something is still wrong after nothing has changed for this long."""
+_MAX_SETTLING_S = 900
+_REFERENCE = "reference"
+_CHART = Path(__file__).parents[3] / "charts" / "anvilmq"
+_BROKER_PROBLEMS = (None, "BrokerMissing", "BrokerNotReady")
+
+
+class Outcome(NamedTuple):
+    """The violations that a history has found, and its events."""
+
+    seed: int
+    problems: list[str]
+    story: list[str]
+    pods: int
+
+    def report(self):
+        return "\n".join([f"The story of seed {self.seed}:", *self.story, "Its problems:", *self.problems])
+
+
+def run(directory, seeds, parallel, on_outcome, *, patience_s=PATIENCE_S):
+    """Run a history for each seed, and pass each outcome to a function."""
+
+    async def run_all(plane):
+        turns = asyncio.Semaphore(parallel)
+
+        async def run_one(seed):
+            async with turns:
+                on_outcome(await _History(plane, api, seed, patience_s).run())
+
+        async with connect(plane, connections=0) as api, _reference(plane, api):
+            await asyncio.gather(*map(run_one, seeds))
+
+    with control_plane.running(directory, _CHART, is_measured=False) as plane:
+        plane.kubectl.apply(*manifests.CLUSTER_POLICY)
+        asyncio.run(run_all(plane))
+
+
+@contextlib.asynccontextmanager
+async def _reference(plane, api):
+    """Run the undisturbed namespace in which every history applies its final manifests."""
+    async with asyncio.TaskGroup() as tasks:
+        node = tasks.create_task(Record(plane, api, _REFERENCE, 0).serve(api))
+        async with Installation(plane, api, _REFERENCE).running():
+            yield
+        node.cancel()
+
+
+class _History:
+    def __init__(self, plane, api, seed, patience_s):
+        self._api = api
+        self._seed = seed
+        self._patience_s = patience_s
+        self._namespace = f"history-{seed}"
+        self._record = Record(plane, api, self._namespace, seed)
+        self._installation = Installation(
+            plane, api, self._namespace, receiver_url=self._record.receiver_url, has_finalizers=seed % 4 > 0
+        )
+        self._events = Events(api, self._installation, self._record, seed)
+        self._clean = {}
+
+    async def run(self):
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                observer = tasks.create_task(self._record.observe())
+                async with self._installation.running():
+                    await self._events.play(EVENTS)
+                    problems = await self._finish()
+                observer.cancel()
+        except ExceptionGroup:
+            problems = [f"error: {traceback.format_exc()}"]
+        return Outcome(self._seed, problems, self._record.story, len(self._record.pods))
+
+    async def _finish(self):
+        record, events = self._record, self._events
+        await events.calm_down()
+        await self._apply_cleanly()
+        problems, snapshot = await self._settle()
+        if not problems:
+            # A slot that was never freed shows only when another run needs it.
+            record.act("idle", "")
+            for name, template in record.live["flowtemplates"].items():
+                if events.definitions[name].slot and allowed.is_ready(template):
+                    await events.create_run(events.definitions[name])
+            problems, snapshot = await self._settle()
+        return [*checks.safety(record, events.definitions, snapshot), *problems, *self._installation.crashes()]
+
+    async def _apply_cleanly(self):
+        """Apply the final manifests to the reference namespace, each after those that it uses have settled."""
+        final = [self._events.applied[name] for name in self._events.definitions if name in self._events.applied]
+        for manifest in final:
+            target = path_of(_REFERENCE, manifest)
+
+            async def settled(target=target):
+                live = await self._api.get(target)
+                return condition(live, "Ready").get("reason") not in _BROKER_PROBLEMS and live
+
+            await self._api.apply(target, manifest)
+            self._clean[manifest["metadata"]["name"]] = await until(settled, f"{target} has settled")
+        for manifest in reversed(final):
+            await self._api.delete(path_of(_REFERENCE, manifest))
+
+    async def _settle(self):
+        """Wait until the namespace has converged or stopped changing. Return its problems and its state."""
+        record = self._record
+        began_at = record.changed_at = time.monotonic()
+        while True:
+            await asyncio.sleep(3)
+            await self._events.approve_all()
+            snapshot = await until(self._snapshot, "the broker answers")
+            problems = list(checks.convergence(record, self._events.definitions, snapshot))
+            now = time.monotonic()
+            if not problems or now - record.changed_at > self._patience_s or now - began_at > _MAX_SETTLING_S:
+                return problems, snapshot
+
+    async def _snapshot(self):
+        admin = self._installation.admin
+        ticker = list(self._events.definitions)[-1]
+        try:
+            roots = (await admin.list_flows(flows.ListFlowsRequest(page_size=500))).roots
+            request = flows.BatchGetFlowsRequest(flow_ids=[root.job_id for root in roots], include_source=True)
+            summaries = (await admin.batch_get_flows(request)).flows if roots else []
+            ticks = (await admin.list_jobs(jobs.ListJobsRequest(filter={"scheduler": ticker}, page_size=500))).jobs
+        except (errors.Unavailable, errors.DeadlineExceeded):
+            return None
+        return checks.Snapshot(
+            runs={job.job_id: job for job in (*roots, *ticks)},
+            templates={summary.flow_id: summary.template for summary in summaries},
+            kubernetes_jobs=(await self._api.get(path(self._namespace, "jobs")))["items"],
+            claims=(await self._api.get(path(self._namespace, "persistentvolumeclaims")))["items"],
+            clean=self._clean,
+        )
