@@ -34,7 +34,8 @@ class Approver:
                 if not any(stubs.may_match(pattern, step) for step in self._steps):
                     raise UsageError(flag, f"no approval matches {pattern!r}; {stubs.list_paths(self._steps)}")
         for step in self._steps:
-            if self._answer_for(step.path) is None and not terminal.stdin.isatty():
+            has_answer = any(self._answer_for(path) is not None for path in (step.path, step.item_path))
+            if not has_answer and not terminal.stdin.isatty():
                 remedy = f"add --approve {step.path} or --reject {step.path}"
                 raise step.resource.error(
                     f"{step.field}.signal: stdin is not a terminal, so nobody can decide; {remedy}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from anvilmq.local.bundle import Bundle, Resource
 from anvilmq.manifests import inline, pod_checks, resources, schema
@@ -12,6 +12,8 @@ from anvilmq.pods.handlers import Handler, with_queues
 
 Target = tuple[str, str]
 """The queue and the name of a job."""
+ANY_INDEX: Final = "<index>"
+"""Stands for the index of an item in a path. Only a wildcard in a pattern matches it."""
 
 
 class DefinedHandler(NamedTuple):
@@ -29,6 +31,7 @@ class Step(NamedTuple):
         path: The names of the enclosing steps and its own, without the indexes of items.
         target: Its job, or None for an approval or a nested template.
         field: Its path in the resource.
+        item_path: The path of one of its runs, with ANY_INDEX after each loop. It is empty for a job outside a template.
     """
 
     path: str
@@ -36,6 +39,7 @@ class Step(NamedTuple):
     resource: Resource
     field: str
     is_approval: bool = False
+    item_path: str = ""
 
 
 def handlers(bundle: Bundle) -> dict[Target, DefinedHandler]:
@@ -90,7 +94,7 @@ def reachable(bundle: Bundle, entry: Resource) -> list[Step]:
     """Return every step that a run of a template, a FlowRun or a scheduler can contain. Raises ManifestError."""
     template = template_of(bundle, entry)
     if template is not None:
-        return list(_steps_in(bundle, template, "", ()))
+        return list(_steps_in(bundle, template, "", "", ()))
     job = entry.spec["jobTemplate"]
     target = _target(job, (inline.scheduler_queue(entry.name), entry.name))
     return [Step(target[1], target, entry, "spec.jobTemplate")]
@@ -109,19 +113,25 @@ def everything(bundle: Bundle) -> list[Step]:
     return listed
 
 
-def _steps_in(bundle: Bundle, template: Resource, prefix: str, outer: tuple[str, ...]) -> Iterator[Step]:
+def _steps_in(
+    bundle: Bundle, template: Resource, prefix: str, item_prefix: str, outer: tuple[str, ...]
+) -> Iterator[Step]:
     if template.name in outer:
         raise template.error("spec.steps: the template runs itself; remove the step that does so")
     for field, step in _own_steps(template):
         path = prefix + step["name"]
+        item_path = item_prefix + step["name"]
+        if "forEach" in step:
+            item_path += f".{ANY_INDEX}"
         target = None
         if "job" in step:
             target = _target(step["job"], inline.step_target(template.name, step["name"]))
-        yield Step(path, target, template, field, is_approval="signal" in step)
+        yield Step(path, target, template, field, is_approval="signal" in step, item_path=item_path)
         if "template" in step:
             nested = bundle.template(step["template"]["name"], template, f"{field}.template.name")
-            yield from _steps_in(bundle, nested, f"{path}.", (*outer, template.name))
-    yield from _nodes_in(template, prefix)
+            yield from _steps_in(bundle, nested, f"{path}.", f"{item_path}.", (*outer, template.name))
+    for node in _nodes_in(template, prefix):
+        yield node._replace(item_path=item_prefix + node.path.removeprefix(prefix))
 
 
 def _nodes_in(template: Resource, prefix: str) -> Iterator[Step]:

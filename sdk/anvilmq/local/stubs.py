@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from anvilmq.local.steps import Step
+from anvilmq.local.steps import ANY_INDEX, Step
 
 
 class StubRequest(msgspec.Struct, frozen=True):
@@ -138,7 +138,8 @@ def matches(pattern: str, *names: str) -> bool:
 
 def may_match(pattern: str, step: Step) -> bool:
     """Return whether a pattern matches a step, or one of its items."""
-    return matches(pattern, *_names(step)) or matches(without_indexes(pattern), step.path)
+    parts = [ANY_INDEX if part.isdecimal() else part for part in pattern.split(".")]
+    return matches(pattern, *_names(step)) or matches(".".join(parts), step.item_path)
 
 
 def without_indexes(path: str) -> str:
@@ -155,4 +156,9 @@ def list_paths(steps: Iterable[Step]) -> str:
 
 
 def _names(step: Step) -> list[str]:
-    return [step.path, step.target[1]] if step.target else [step.path]
+    names = [step.path]
+    if step.item_path:
+        names.append(step.item_path)
+    if step.target:
+        names.append(step.target[1])
+    return names
