@@ -84,8 +84,12 @@ def reject_duplicates(entries: list[Entry[T]], kind: str, name_of: Callable[[T],
 
 
 def skip_other_resources(entries: list[Entry[T]], kind: str, terminal: Terminal) -> list[Entry[T]]:
-    """Drop the AnvilMQ resources that are not of a kind, with a note for each, unless nothing else would remain."""
-    others = {index: other for index, entry in enumerate(entries) if (other := _kind(entry.document)) not in ("", kind)}
+    """Drop Secrets, ConfigMaps and AnvilMQ's other kinds, with a note for each, unless nothing would remain."""
+    others = {}
+    for index, entry in enumerate(entries):
+        other = _kind(entry.document) or _data_kind(entry.document)
+        if other not in ("", kind):
+            others[index] = other
     if len(others) == len(entries):
         return entries
     for index, other in others.items():
@@ -97,6 +101,13 @@ def _kind(document: Any) -> str:
     match document:
         case {"apiVersion": validation.API_VERSION, "kind": str(kind)} if kind in _KINDS:
             return kind
+    return ""
+
+
+def _data_kind(document: Any) -> str:
+    match document:
+        case {"apiVersion": "v1", "kind": "Secret" | "ConfigMap" as kind}:
+            return str(kind)
     return ""
 
 

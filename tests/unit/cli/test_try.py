@@ -108,6 +108,10 @@ def pod(**fields):
 
 CLAIM = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "shop"}}]}
 CONTAINER = "spec.steps[0].job.pod.spec.containers"
+LOOP = [
+    template({"name": "each", "forEach": [1, 2], "template": {"name": "inner"}}),
+    template({"name": "gate", "signal": {}}, step("a", dependsOn=["gate"]), name="inner"),
+]
 BAD_INPUT = [
     (pod(main={"comand": ["true"]}), (), f"{CONTAINER}[0].comand: unknown field; did you mean command?"),
     (pod(main={"resources": {"limits": {"memory": "1GB"}}}), (), "limits.memory: '1GB' is not a quantity"),
@@ -135,6 +139,9 @@ BAD_INPUT = [
     (pod(spec=CLAIM), ("--volume", "shop=."), "--volume: no pod has a claim or a host path in a volume named 'shop'"),
     (pod(), ("--image", "busybx=shop"), "--image: no pod has the image 'busybx'; use one of busybox:1.37"),
     (pod(), ("--stub", "b=1"), "--stub: no step matches 'b'; use one of a"),
+    (pod(), ("--stub", "a.0=1"), "--stub: no step matches 'a.0'; use one of a"),
+    (LOOP, (*ALL, "--fail", "each.a.0"), "--fail: no step matches 'each.a.0'; use one of each.a"),
+    (LOOP, (*ALL, "--approve", "*", "--reject", "each.gate.1"), "no approval matches 'each.gate.1'"),
     (pod(), ("--stub", "a=text"), "--stub: the result of a is not JSON"),
     ([template({"name": "a", "job": {"queue": "q", "name": "mail"}})], (), "nothing can run the job q/mail; add --app"),
     ([template({"name": "a", "signal": {}}, step("b"))], ALL, "nobody can decide; add --approve a"),
@@ -154,6 +161,20 @@ def test_bad_input_gets_one_error(run, manifests, arguments, message):
     assert (code, out) == (2, "")
     (line,) = err.splitlines()
     assert message in line
+
+
+def test_wildcard_stands_for_the_index_of_an_item(run):
+    code, out, _ = run(LOOP, "--stub", "each.*.a=1", "--stub", "each.1.a=2", "--approve", "each.*.gate")
+    assert (code, json.loads(out)) == (0, {"each": [{"a": 1}, {"a": 2}]})
+
+
+def test_lint_accepts_the_secrets_and_config_maps_of_a_local_run(shell, tmp_path):
+    settings = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"}}
+    path = write(tmp_path, *pod(), secret("database", password=PASSWORD), settings)
+    result = shell.run("flow", "template", "lint", str(path))
+    assert result.code == 0
+    assert "database: the Secret was not checked" in result.err
+    assert "settings: the ConfigMap was not checked" in result.err
 
 
 def test_remote_engine_is_refused_unless_it_is_named(run, monkeypatch):
