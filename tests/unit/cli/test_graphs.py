@@ -271,7 +271,7 @@ def test_an_invalid_condition_names_its_field(shell, when, error):
 
 
 def test_lint_checks_the_result_and_lists_the_references_that_stay_as_text(shell):
-    steps = "steps: [{name: a, job: {pod: {spec: {containers: [{name: main, args: [$(params.day)]}]}}}}]"
+    steps = "steps: [{name: a, job: {pod: {spec: {containers: [{name: main, image: a, args: [$(params.day)]}]}}}}]"
     assert "result: there is no step named 'b'" in lint(shell, f"{steps}, result: $(steps.b.result)").err
     _, warning = lint(shell, f"{steps}, workspace: {{size: $(params.day)}}").lines
     assert warning == (
