@@ -4,8 +4,8 @@
 
 # CI runs the first list alone, and the others at the same time. The first host targets do not use APT, which the
 # container targets need at their start.
-E2E_ALONE := e2e-celery e2e-failover
-E2E_HOST := workflows e2e-lowest e2e-extras e2e-behaviour e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-s3 e2e-monitoring e2e-campaign e2e-data
+E2E_ALONE := e2e-celery e2e-failover e2e-campaign
+E2E_HOST := workflows e2e-lowest e2e-extras e2e-behaviour e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-s3 e2e-monitoring e2e-data
 E2E_CONTAINERS := e2e-local e2e-images e2e-cluster
 
 list-%:
