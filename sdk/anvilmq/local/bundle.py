@@ -158,6 +158,9 @@ def _check_header(document: Mapping[str, Any], name: str) -> None:
     max_length = 253 if is_core or kind == QUEUE else 63
     if not _NAME.fullmatch(name) or len(name) > max_length:
         raise ManifestError(f"metadata.name: must have up to {max_length} lower-case letters, digits, dashes and dots")
+    if kind == SECRET and not all(str(field).isalpha() for field in document):
+        # Such a field is probably a misplaced value, so the error must not name it.
+        raise ManifestError("has an unknown field; indent its values under stringData")
     contents = {SECRET: ("data", "stringData", "type", "immutable"), CONFIG_MAP: ("data", "binaryData", "immutable")}
     validation.reject_unknown(document, ("apiVersion", "kind", "metadata", *contents.get(kind, ("spec", "status"))))
 
@@ -204,13 +207,16 @@ def _data(document: Mapping[str, Any]) -> dict[str, bytes]:
         if not isinstance(entries, dict):
             raise ManifestError(f"{field}: must be a mapping")
         for key, text in entries.items():
-            if not _KEY.fullmatch(key):
+            if not isinstance(key, str) or not _KEY.fullmatch(key):
                 raise ManifestError(
                     f"{field}: a key is invalid; use only letters, digits, dashes, dots and underscores"
                 )
             if not isinstance(text, str | None):
                 raise ManifestError(f"{field}.{key}: must be a string; put it in quotes")
-            values[key] = (text or "").encode()
+            try:
+                values[key] = (text or "").encode()
+            except UnicodeEncodeError:
+                raise ManifestError(f"{field}.{key}: is not valid Unicode; correct its escapes") from None
             if field == encoded_field:
                 values[key] = _from_base64(values[key], f"{field}.{key}", text_field)
     return values

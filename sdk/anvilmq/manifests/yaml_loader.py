@@ -101,6 +101,16 @@ class _Loader(yaml.SafeLoader):
             seen.add(key.value)
         return node
 
+    def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
+        try:
+            return super().construct_object(node, deep)
+        except (ValueError, LookupError, AttributeError):
+            if not isinstance(node, yaml.ScalarNode) or not node.tag.startswith(_TAG):
+                raise
+            # PyYAML does not check a value that has a tag such as !!int, and Python's error would quote it.
+            problem = "the value does not match its tag; remove the tag"
+            raise yaml.constructor.ConstructorError(problem=problem, problem_mark=node.start_mark) from None
+
 
 def _construct_number(_loader: _Loader, node: yaml.ScalarNode) -> int | float | str:
     text: str = node.value.replace("_", "").lower()

@@ -112,7 +112,13 @@ LOOP = [
     template({"name": "each", "forEach": [1, 2], "template": {"name": "inner"}}),
     template({"name": "gate", "signal": {}}, step("a", dependsOn=["gate"]), name="inner"),
 ]
+SECRET_HEADER = "apiVersion: v1\nkind: Secret\nmetadata: {name: database}\n"
 BAD_INPUT = [
+    (SECRET_HEADER + f"stringData: {{pin: !!int {PASSWORD}}}", (), "invalid YAML at line 4, column 19"),
+    (SECRET_HEADER + f"stringData: {{p: !!bool {PASSWORD}}}", (), "invalid YAML at line 4, column 17"),
+    (SECRET_HEADER + f"password={PASSWORD}: x", (), "has an unknown field; indent its values under stringData"),
+    (SECRET_HEADER + "stringData: {null: x}", (), "stringData: a key is invalid"),
+    (SECRET_HEADER + 'stringData: {p: "\\ud800"}', (), "stringData.p: is not valid Unicode"),
     (pod(main={"comand": ["true"]}), (), f"{CONTAINER}[0].comand: unknown field; did you mean command?"),
     (pod(main={"resources": {"limits": {"memory": "1GB"}}}), (), "limits.memory: '1GB' is not a quantity"),
     (pod(main={"env": [{"name": "N", "value": 1}]}), (), "env[0].value: must be a string; put it in quotes"),
