@@ -27,6 +27,9 @@ class StubRequest(msgspec.Struct, frozen=True):
     headers: Mapping[str, str]
     body: bytes | None
 
+    def __repr__(self) -> str:
+        return f"<StubRequest {self.method}>"  # A failed test prints this, and the URL and headers can be secret.
+
 
 class StubCall(msgspec.Struct, frozen=True):
     """One attempt of a stubbed step.
@@ -48,6 +51,9 @@ class StubCall(msgspec.Struct, frozen=True):
     command: Sequence[str] = ()
     pod: Mapping[str, Any] | None = None
     request: StubRequest | None = None
+
+    def __repr__(self) -> str:
+        return f"<StubCall {self.step}, attempt {self.attempt}>"  # The variables and the command can hold Secrets.
 
 
 class StubFailed(Exception):

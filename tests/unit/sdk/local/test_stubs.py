@@ -233,3 +233,10 @@ async def test_misspelled_step_is_refused(environment):
     async with environment(IMPORT) as env:
         with pytest.raises(ValueError, match="no step matches 'lode'; use one of download, load, alert"):
             env.stub("lode")
+
+
+def test_printed_call_hides_the_fields_that_can_hold_a_secret():
+    request = testing.StubRequest("POST", "https://example.com/hunter2", {"Authorization": "hunter2"}, None)
+    call = testing.StubCall("load.0", 2, env={"PASSWORD": "hunter2"}, command=["hunter2"], request=request)
+    assert repr(call) == "<StubCall load.0, attempt 2>"
+    assert repr(request) == "<StubRequest POST>"
