@@ -240,5 +240,5 @@ async def _finish_node(cli: Cli, node: Node, *, keeps_workspaces: bool) -> None:
     for name in await node.workspaces.remove_finished(cli.now_ms()):
         node.owner.kept_volumes.add(name)
         cli.terminal.error(f"kept the workspace in the volume {name}")
-        cli.terminal.error(f"  to look at it: {program} run --rm -it -v {name}:/volume -w /volume/files busybox")
+        cli.terminal.error(f"  to look at it: {program} run --rm -it -v {name}:/volume -w /volume/files busybox:1.37")
         cli.terminal.error(f"  to remove it:  {program} volume rm {name}")
