@@ -131,6 +131,9 @@ def _print_plan(cli: Cli, plan: PlanRetryResponse, flow_id: str) -> None:
         for step in steps:
             repeats = " again, although it has completed" if retry_plans.has_completed(step) else ""
             cli.terminal.out(f"{retry_plans.name_of(step)} would run{repeats}")
+        is_graph = any(step.jobless for step in plan.steps)
+        if steps and is_graph:
+            cli.terminal.note("a step is skipped if its when or runIf is not met")
     else:
         cli.printer.message(plan)
     if plan.truncated:

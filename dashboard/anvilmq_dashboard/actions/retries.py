@@ -110,7 +110,7 @@ def describe_steps(steps: Sequence[flow_api.PlannedStep]) -> str:
     text = f" These steps will run: {retry_plans.list_names([retry_plans.name_of(step) for step in steps])}."
     if completed := [retry_plans.name_of(step) for step in steps if retry_plans.has_completed(step)]:
         text += f" These have completed before: {retry_plans.list_names(completed)}."
-    return text
+    return f"{text} A step is skipped if its condition is not met."
 
 
 async def plan_done(context: Context, step: types.Job) -> tuple[str, list[flow_api.PlannedStep]]:

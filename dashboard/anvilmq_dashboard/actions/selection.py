@@ -8,9 +8,10 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq_dashboard.actions import single
+from anvilmq_dashboard.actions import retries, single
 from anvilmq_dashboard.presentation.formats import plural
 from anvilmq_dashboard.web.context import Context
+from anvilmq_proto.v1 import job_service_pb2 as job_api
 
 _MAX_JOBS: Final = 200
 _PAST: Final = {
@@ -31,10 +32,25 @@ async def perform(context: Context) -> Response:
     if action.describe and not context.param("confirmed"):
         return context.render("selection.html", verb=verb, job_ids=job_ids)
     rejected = []
+    warnings = []
     for job_id in job_ids:
         try:
-            await action.run(context, job_id)
+            warnings.append(await _apply(context, verb, job_id))
         except errors.CallError as error:
             rejected.append(error.message)
     skipped = f" Skipped {plural(len(rejected), 'job')}: {rejected[0]}" if rejected else ""
-    return context.render("done.html", message=f"{past} {plural(len(job_ids) - len(rejected), 'job')}.{skipped}")
+    outcome = f"{past} {plural(len(job_ids) - len(rejected), 'job')}."
+    distinct_warnings = "".join(dict.fromkeys(warnings))
+    return context.render("done.html", message=outcome + distinct_warnings + skipped)
+
+
+async def _apply(context: Context, verb: str, job_id: str) -> str:
+    """Act on one job, and return the broker's warnings as sentences."""
+    if verb == "retry":
+        retried = await retries.send_job_retry(context, job_api.RetryJobRequest(job_id=job_id))
+        return retries.warnings(retried.later_steps, retried.warnings)
+    if verb == "redrive":
+        redriven = await context.admin.redrive_job(job_api.RedriveJobRequest(job_id=job_id))
+        return retries.warnings(redriven.later_steps, redriven.warnings)
+    await single.ACTIONS[f"{verb}-job"].run(context, job_id)
+    return ""

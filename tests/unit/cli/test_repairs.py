@@ -57,8 +57,12 @@ def test_other_failed_steps_are_named(shell, flow_id):
 def test_dry_run_names_the_steps_and_changes_nothing(shell, broker, flow_id, options, lines):
     before = broker.jobs()
     printed = shell.run(f"flow retry {flow_id} --dry-run {options}").out.splitlines()
-    assert sorted(printed) == sorted([*lines, "approve would run", "report would run"])
+    assert printed == [*lines, "approve would run", "report would run"]
     assert broker.jobs() == before
+
+
+def test_dry_run_says_that_it_does_not_evaluate_conditions(shell, flow_id):
+    assert shell.run(f"flow retry {flow_id} --dry-run").err == "a step is skipped if its when or runIf is not met\n"
 
 
 @pytest.mark.parametrize(

@@ -468,3 +468,16 @@ async def test_recipe_for_github_starts_one_run_for_each_delivery(site, api):
         response = await api.post(url, json={"ref": "main"}, headers=headers, auth=("github", "producer-token"))
         assert response.json()["existing"] == existing
     assert json.loads((await settle(site, "imports")).data) == ["push", "main"]
+
+
+@pytest.mark.parametrize(("data", "status"), [(b'"$(params.payload)"', 202), (b'"$(params.payload.ref)"', 400)])
+async def test_ping_from_github_needs_the_fields_that_a_skipped_step_names(site, api, data, status):
+    (url,) = re.findall(r"https://github:TOKEN@\S+/api/v1/(\S+)", GUIDE.read_text())
+    parameters = [{"name": "event"}, {"name": "payload", "type": "PARAMETER_TYPE_OBJECT"}]
+    only_push = {"value_json": '"$(params.event)"', "in_json": ['"push"']}
+    steps = [{"name": "build", "when": only_push, "job": spec("imports", data=data)}]
+    await site.store_template("build", {"graph": {"steps": steps}}, parameters=parameters)
+    headers = {"x-github-event": "ping", "x-github-delivery": "72d3162e"}
+    response = await api.post(url, json={"hook_id": 1}, headers=headers, auth=("github", "producer-token"))
+    assert response.status_code == status
+    assert await site.claim("imports") == []

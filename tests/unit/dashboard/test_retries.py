@@ -4,7 +4,9 @@ import re
 
 import pytest
 
+from anvilmq_proto.v1.flow_service_pb2 import AddFlowMergeRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest, UpsertFlowTemplateRequest
+from anvilmq_proto.v1.worker_service_pb2 import SettleJobsRequest
 from tests.support.dashboard_site import text_of
 from tests.support.sample_shop import spec
 
@@ -35,6 +37,7 @@ async def test_retry_dialogs_name_the_steps_that_will_run_and_those_that_have_co
     from_list, *_ = await links(site, flow_id, "/actions/retry-step")
     text = text_of(await site.http.post(from_list))
     assert "These steps will run: list, pay.0, pay.1. These have completed before: list." in text
+    assert "A step is skipped if its condition is not met." in text
 
 
 async def test_other_failed_steps_can_be_marked_in_the_same_request(site, flow_id):
@@ -52,3 +55,29 @@ async def test_list_tells_a_waiting_run_from_a_running_one(site, flow_id):
     for _ in range(2):
         await site.admin.run_flow_template(RunFlowTemplateRequest(template="payroll"))
     assert (await site.read("/flows")).count("Awaiting slot") == 1
+
+
+@pytest.fixture
+async def child_ids(site):
+    """Provide two failed jobs that a step's handler added, in a limited run that has finished."""
+    steps = [{"name": "work", "job": spec("etl")}]
+    template = {"name": "migrate", "root": {"graph": {"steps": steps}}, "concurrency": {}}
+    await site.admin.upsert_flow_template(UpsertFlowTemplateRequest(template=template))
+    run = await site.admin.run_flow_template(RunFlowTemplateRequest(template="migrate"))
+    (step,) = await site.claim("etl")
+    lease = {"job_id": step.job_id, "lease_token": step.lease_token}
+    children = [
+        {"key": key, "job": spec("bank", policy=ONCE), "on_failure": "CHILD_FAILURE_POLICY_IGNORE"}
+        for key in ("a", "b")
+    ]
+    added = await site.admin.add_flow_merge(AddFlowMergeRequest(lease=lease, children=children))
+    await site.work("bank", 2, error="Error: declined")
+    await site.admin.settle_jobs(SettleJobsRequest(settlements=[lease | {"outcome": "SETTLE_OUTCOME_COMPLETE"}]))
+    assert (await site.job(run.flow_id)).finished_at_ms
+    return [child.job_id for child in added.children]
+
+
+async def test_selected_jobs_that_run_without_a_slot_get_one_warning(site, child_ids):
+    text = text_of(await site.http.post("/selection/retry", data={"job": child_ids}))
+    assert "Retried 2 jobs." in text
+    assert text.count("runs without a slot of template 'migrate'") == 1

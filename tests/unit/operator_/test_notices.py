@@ -22,6 +22,7 @@ from anvilmq_operator.plan.notice_bodies import Format
 from anvilmq_operator.render.tokens import encoded
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
+from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest, ReportProgressRequest
 from tests.unit.operator_.harness import make_scheduler
 from tests.unit.operator_.runs import COMPLETE, RUN, apply, make_graph, poll, resync, work
 
@@ -384,6 +385,23 @@ async def test_runs_without_a_worker_are_reported_under_whatever_started_them(te
     for _ in range(2):
         await work(team.admin, COMPLETE)
     assert await team.after(1) == [("run-1", "Recovered"), ("import", "Recovered")]
+
+
+async def test_runs_with_a_pod_that_cannot_start_are_reported_without_the_cause_in_the_text(team):
+    await apply(team.harness, "FlowTemplate", make_graph(STEPS))
+    await apply(team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]})
+    direct = await team.admin.run_flow_template(RunFlowTemplateRequest(template="import"))
+    claim = ClaimJobsRequest(worker={"worker_id": "w"}, queues=["reports"], max_jobs=2)
+    deliveries = (await team.admin.claim_jobs(claim)).deliveries
+    blocked = {"reason": "PodNotStarting", "message": "<!channel> no such image"}
+    for job in deliveries:
+        report = ReportProgressRequest(job_id=job.job_id, lease_token=job.lease_token, blocked=blocked)
+        await team.admin.report_progress(report)
+    assert await team.after(0) == []
+    assert await team.after(4) == []
+    assert await team.after(1.1) == [("run-1", "RunBlocked"), ("import", "RunBlocked")]
+    assert f"The run `{direct.flow_id}` cannot progress." in team.last_line()
+    assert "no such image" not in str(team.requests[-1].body)
 
 
 async def test_lasting_hazard_does_not_hide_a_later_failure(team):

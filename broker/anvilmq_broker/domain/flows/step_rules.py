@@ -35,6 +35,10 @@ from anvilmq_common.references import Reference, SubstitutionError
 MAX_INPUT_BYTES: Final = 16 << 20
 """Maximum total size of the results that one step refers to."""
 SKIPPED: Final = frozenset({FinishReason.CONDITION_NOT_MET, FinishReason.DEPENDENCY_FAILED})
+_CAUSES_WITHOUT_AN_ERROR: Final[Mapping[int | None, str]] = {
+    FinishReason.ATTEMPT_TIMEOUT: "its last attempt timed out",
+    FinishReason.STALLED: "its lease expired, for example because its worker crashed",
+}
 # These three texts are a stored format, so never reword them. A stored reason that starts with one of them describes a
 # result that is missing although nothing was lost, because the items or the nested steps still have their own results.
 _ITEMS_TOO_LARGE: Final = "the results of its items total "
@@ -283,7 +287,10 @@ def fail_by_outcomes(job: Job, noun: str, failed: Sequence[Outcome], first: Job 
 
 def describe_failures(noun: str, failed: Sequence[Outcome], first: Job | None) -> str:
     """Summarize failed steps or items in one sentence."""
-    detail = f": {first.finish_message}" if first is not None and first.finish_message else ""
+    cause = ""
+    if first is not None:
+        cause = first.finish_message or _CAUSES_WITHOUT_AN_ERROR.get(first.finish_reason, "")
+    detail = f": {cause}" if cause else ""
     others = f" (and {len(failed) - 1} more)" if len(failed) > 1 else ""
     return truncate_message(f"{noun} {failed[0].name!r} {failed[0].verb}{others}{detail}")
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 import pytest
 import yaml
 
+from anvilmq_operator import settings
 from tests.e2e.kubernetes import release
 from tests.support import quiet_namespaces
 from tools.cluster import chart
@@ -260,6 +261,18 @@ def test_common_labels_reach_every_object_without_changing_the_selector():
         assert {"team": "platform", "app.kubernetes.io/name": "anvilmq-operator"}.items() <= manifest["metadata"][
             "labels"
         ].items()
+
+
+def test_notice_values_reach_the_operators_settings():
+    values = {"clusterName": "prod: eu/1", "dashboardUrl": "https://{namespace}.example.com", "repeatSeconds": 86400}
+    rendered = objects(chart.render(f"--set-json=notices={json.dumps(values)}"))
+    (pod,) = [manifest["spec"]["template"] for manifest in rendered if manifest["kind"] == "Deployment"]
+    flags = [flag for flag in pod["spec"]["containers"][0]["args"] if flag.startswith("--notice-")]
+    pod_environment = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": "443"}
+    parsed = settings.read(["--manager=ns/release", "--broker-image=broker:1", *flags], pod_environment)
+    assert parsed.notice_cluster == "prod: eu/1"
+    assert parsed.notice_dashboard_url == "https://{namespace}.example.com"
+    assert parsed.notice_repeat_seconds == 86400
 
 
 def test_operator_lets_the_autoscaler_remove_its_node():

@@ -92,6 +92,16 @@ def test_a_failure_skips_dependents_runs_the_alert_and_fails_the_flow(store):
     assert (root.state, root.finish_message, root.caused_by) == (State.FAILED, "step 'list' failed", graph["list"])
 
 
+@rule("9.3")
+def test_flow_names_the_cause_of_a_step_that_failed_by_stalling(store):
+    graph = sales(store)
+    while graph.job("list").state != State.FAILED:
+        store.stall(store.start())
+    graph.complete("alert")
+    message = graph.job("").finish_message
+    assert message == "step 'list' failed: its lease expired, for example because its worker crashed"
+
+
 @rule("9.5")
 def test_references_keep_types_and_are_never_found_in_results_or_escapes(store):
     data = {

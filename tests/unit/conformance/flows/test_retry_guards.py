@@ -146,7 +146,7 @@ async def test_dry_run_names_the_jobs_of_calls_and_changes_nothing(api):
     failed = await FailedRun(api).start(is_called=True, compensates=False)
     before = await api.stored()
     plan = await api.call("PlanRetry", job={"job_id": failed.caller.job_id})
-    assert [step.path for step in plan.steps] == ["", "call", "call.work", "call.side", "call.work.call"]
+    assert [step.path for step in plan.steps] == ["", "call", "call.work", "call.work.call", "call.side"]
     assert await api.stored() == before
 
 

@@ -57,4 +57,42 @@ async def test_next_run_starts_as_soon_as_a_handler_that_timed_out_has_stopped(c
         await env.advance("1s")
         assert events == ["start", "end", "start", "end"]
         assert (await first.state(), await second.state()) == ("failed", "completed")
+        with pytest.raises(errors.JobFailed, match="step 'migrate' failed: its last attempt timed out"):
+            await first.result()
     assert "settlement_came_too_late" not in caplog.text
+
+
+async def test_several_done_steps_get_their_results_one_at_a_time_and_a_paused_queue_repeats_nothing():
+    app = Anvil()
+    paid = []
+    notified = []
+
+    @app.job(queue="bank")
+    async def pay(job, person: str) -> int:
+        paid.append(person)
+        raise Fail("declined")
+
+    @app.job(queue="bank")
+    async def total(job, amounts: list[int]) -> int:
+        return sum(amounts)
+
+    @app.job(queue="bank")
+    async def notify(job) -> None:
+        notified.append(job.flow_id)
+
+    graph = Graph()
+    payments = graph.step("pay", pay, for_each=["ada", "bob"])
+    graph.step("notify", notify, depends_on=[payments])
+    graph.set_result(graph.step("total", total, payments.result).result)
+    async with testing.env(app) as env:
+        flow = await app.add_flow(graph)
+        with pytest.raises(errors.JobFailed):
+            await flow.result()
+        await app.queue("bank").pause()
+        for repair in ({"done": ["pay.0", "pay.1"]}, {"done": "pay.0", "result": 3}, {"done": "pay.1", "result": 4}):
+            await flow.retry(**repair)
+            await env.advance("1s")
+        await app.queue("bank").resume()
+        assert await flow.result() == 7
+    assert sorted(paid) == ["ada", "bob"]
+    assert notified == [flow.id]

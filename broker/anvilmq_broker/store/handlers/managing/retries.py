@@ -72,6 +72,8 @@ def describe(tx: Transaction, command: PlanRetry) -> Applied:
     jobs = sorted((job for reset in plan.resets for job in (*reset.jobs, *reset.removed)), key=lambda job: job.number)
     listed = jobs[:_MAX_PLANNED_STEPS]
     ancestry = Ancestry(tx, listed)
+    # Items and nested steps are created last, but a reader expects them before the steps that follow their parent.
+    listed.sort(key=lambda job: [*reversed(ancestry.above(job.number)), job.number])
     steps = [
         PlannedStep(
             job.ref,
