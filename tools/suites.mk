@@ -193,7 +193,7 @@ e2e-bullmq-programs: ## Compare 300 random programs with BullMQ, starting at a n
 		$(MAKE) --no-print-directory e2e-node ARGS="-k 'both_sides and bullmq-programs'"
 
 e2e-applications: ## Migrate Medusa, Next.js, NestJS and esbuild applications and workspaces from BullMQ, and run Vitest
-	@$(MAKE) --no-print-directory e2e-node ARGS="-o python_files=slow_applications.py"
+	@$(MAKE) --no-print-directory e2e-node ARGS="-o python_files=slow_applications.py $(ARGS)"
 
 twins: ## Compare CronJobs with their imports under every fault on a kind cluster (e2e-cluster omits the slow ones)
 	@ANVILMQ_TEST_CAUSE_SECONDS=60 $(MAKE) e2e-cluster \
