@@ -75,6 +75,8 @@ def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any
         # msgspec silently keeps the last of two equal keys, so check for them separately.
         json.loads(data, object_pairs_hook=check_keys)
         return msgspec.json.decode(data)
+    except ManifestError:
+        raise
     except (msgspec.DecodeError, ValueError, RecursionError):
         try:
             return yaml_loader.load_all(data, duplicates)

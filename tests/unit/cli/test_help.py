@@ -32,6 +32,7 @@ WITHOUT_BROKER = {
     "admin salvage",
     "admin verify",
     "dev",
+    "try",
     "flow template lint",
     "flow template render",
 }
@@ -42,7 +43,7 @@ COMMANDS = dict(commands(typer.main.get_command(build_app())))
 
 def test_command_list():
     assert set(COMMANDS) == {
-        "dev", "dashboard", "add", "load", "version",
+        "dev", "try", "dashboard", "add", "load", "version",
         "job list", "job get", "job why", "job logs", "job wait", "job cancel", "job retry",
         "job errors", "job rm", "job edit", "job signal", "job send", "import argocd", "import cronjobs", "job promote", "job redrive", "queue drain", "queue clean", "queue obliterate",
         "queue list", "queue get", "queue top", "queue metrics", "queue set", "queue apply", "queue reset",

@@ -165,8 +165,8 @@ BAD_INPUT = [
 def test_bad_input_gets_one_error(run, manifests, arguments, message):
     code, out, err = run(manifests, *arguments)
     assert (code, out) == (2, "")
-    (line,) = err.splitlines()
-    assert message in line
+    assert len(err.splitlines()) == 1, err
+    assert message in err
 
 
 def test_wildcard_stands_for_the_index_of_an_item(run):

@@ -256,6 +256,7 @@ async def test_a_template_that_an_earlier_release_stored_is_applied_again(harnes
         earlier.setattr(pod_references, "slots", lambda *_, **_options: iter(()))
         await store(harness, step("load", "$(params.day)"), updatePolicy="NewRuns")
         await start(admin)
+    harness.ctx.registry.sent.clear()  # The upgraded operator is a new process.
     await harness.converge(*TEMPLATE)
     assert harness.status(*TEMPLATE)["outdatedRuns"] == 1
     handler, payload = await claim(harness, admin)
@@ -272,6 +273,7 @@ async def test_a_condition_that_an_earlier_release_accepted_does_not_prevent_tha
         earlier.setattr(pod_references, "slots", lambda *_, **_options: iter(()))
         earlier.setattr(broker_conditions, "impossible", lambda _: iter(()))
         await store(harness, *steps)
+    harness.ctx.registry.sent.clear()
     await harness.converge(*TEMPLATE)
     assert harness.reason(*TEMPLATE) == "Applied"
     await start(admin)

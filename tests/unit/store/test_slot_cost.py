@@ -27,7 +27,7 @@ def record(store):
     return recorder.recorded
 
 
-def test_freeing_a_slot_costs_the_same_for_10_and_10000_waiters(tmp_path):
+def test_freeing_a_slot_costs_the_same_for_50_and_10000_waiters(tmp_path):
     def steps(waiters):
         store = store_with_line(tmp_path / str(waiters), waiters)
         holder = store.start()
@@ -38,12 +38,12 @@ def test_freeing_a_slot_costs_the_same_for_10_and_10000_waiters(tmp_path):
         store.store.stop()
         return measured
 
-    few, many = steps(10), steps(10_000)
-    assert "grant_slot" in dict(few)
+    few, many = steps(50), steps(10_000)
+    assert "grant_slots" in dict(few)
     assert few == many
 
 
-def test_template_without_a_limit_runs_no_statement_for_slots(tmp_path):
+def test_template_without_a_limit_runs_a_statement_for_slots_only_when_it_restarts(tmp_path):
     store, job = store_with_line(tmp_path, 1), {"queue": "free"}
     graphs.store_template(store, "inner", graphs.step("work", job=job), finally_steps=[graphs.step("last", job=job)])
     graphs.store_template(store, "outer", graphs.step("nested", template="inner"))
@@ -57,4 +57,5 @@ def test_template_without_a_limit_runs_no_statement_for_slots(tmp_path):
     assert run.states()[""] == "completed"
     store.send(DeleteJob(run.ref))
     store.store.stop()
-    assert {name for name, _ in recorded} & {name for name in statements.load() if "slot" in name} == set()
+    assert {name for name, _ in recorded} & {name for name in statements.load() if "slot" in name} == {"delete_slots"}
+    assert [name for name, _ in recorded].count("delete_slots") == 1

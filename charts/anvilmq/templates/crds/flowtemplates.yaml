@@ -1075,6 +1075,7 @@ spec:
                   Number of unfinished runs that the concurrency limit does not count, because they began before the limit
                   was added, or before its key or name changed.
                 minimum: 0
+                maximum: 2147483647
               outdatedRuns:
                 type: integer
                 format: int32
