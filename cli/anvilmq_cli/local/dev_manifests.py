@@ -34,7 +34,7 @@ _STATE_FILE: Final = "manifests.json"
 
 
 class _State(msgspec.Struct):
-    """What earlier starts have done with a data directory.
+    """The state that earlier starts have left in a data directory.
 
     Attributes:
         store_id: Identifies the workspaces of its runs.

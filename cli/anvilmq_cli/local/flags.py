@@ -1,4 +1,4 @@
-"""The options with which `anvilmq try` and `anvilmq dev` stand in for a cluster."""
+"""The options with which `anvilmq try` and `anvilmq dev` replace the parts of a cluster."""
 
 from __future__ import annotations
 

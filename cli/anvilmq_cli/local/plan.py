@@ -26,7 +26,7 @@ from anvilmq_common.install import install_command
 
 
 class Plan(NamedTuple):
-    """What a local command can run, and how.
+    """The steps that a local command can run, with their stubs and settings.
 
     Attributes:
         steps: The steps that can run.

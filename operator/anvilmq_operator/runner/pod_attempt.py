@@ -27,11 +27,11 @@ from anvilmq_operator.runner import cluster, pod_results, predecessors, start_re
 from anvilmq_operator.runner.cleanup import Cleaner
 from anvilmq_operator.runner.cluster import Cluster
 from anvilmq_operator.runner.failures import Failures
-from anvilmq_operator.runner.patience import Patience
 from anvilmq_operator.runner.pod_logs import PodLog
 from anvilmq_operator.runner.start_reports import StartReports
 from anvilmq_operator.runner.stopping import Stopping
 from anvilmq_operator.runner.time_limits import TimeLimit, time_limit
+from anvilmq_operator.runner.waiter import Waiter
 from anvilmq_operator.runner.watches import JobView, Watches
 from anvilmq_operator.runner.workspaces import NotReady, StepWorkspace
 from anvilmq_proto.v1 import types_pb2
@@ -74,10 +74,10 @@ class PodAttempt:
         self._job = job
         self._lineage: lineage.Lineage = ()
         self._notes = notes = Notes(job)
-        self._patience = patience = Patience(kubernetes, job.queue, notes)
+        self._waiter = waiter = Waiter(kubernetes, job.queue, notes)
         self._workspace = StepWorkspace(kubernetes, app, notes, job.flow_id or "")
-        self._start = StartReports(kubernetes, self._workspace, notes, patience, handler.start_timeout_seconds)
-        self._stopping = Stopping(kubernetes, watches, cleaner, app, handler, job, notes, patience)
+        self._start = StartReports(kubernetes, self._workspace, notes, waiter, handler.start_timeout_seconds)
+        self._stopping = Stopping(kubernetes, watches, cleaner, app, handler, job, notes, waiter)
         self._deadline = Deadline(handler.active_deadline_seconds, job, notes, self._clock.wall_ms)
         self._store_labels: dict[str, str] = {}
         self._log: PodLog | None = None
@@ -100,7 +100,7 @@ class PodAttempt:
 
     async def stop(self) -> None:
         """Delete the Job of a cancelled attempt, and wait until its pod has terminated or is given up as lost."""
-        await self._patience.pause()
+        await self._waiter.pause()
         await self._stopping.wait_for((predecessors.of_job(self._job.id),))
 
     async def close(self) -> None:
@@ -111,16 +111,16 @@ class PodAttempt:
         await asyncio.gather(*self._copies, return_exceptions=True)
 
     async def _read_job(self) -> types_pb2.Job:
-        job, patience = self._job, self._patience
-        self._store_labels = await patience.shared_read("store", self._cleaner.store_labels)
+        job, waiter = self._job, self._waiter
+        self._store_labels = await waiter.shared_read("store", self._cleaner.store_labels)
         if flow_id := job.flow_id:
-            self._lineage = await patience.request(
-                lambda: lineage.fetch(self._app, self._cluster.shared.read, flow_id, job.id, patience.since)
+            self._lineage = await waiter.request(
+                lambda: lineage.fetch(self._app, self._cluster.shared.read, flow_id, job.id, waiter.since)
             )
         if self._lineage:
             return self._lineage[-1].root.job
         # This also proves that the token can read jobs, without which no pod would ever be cleaned up.
-        return await patience.request(lambda: self._cleaner.fetch(job.id))
+        return await waiter.request(lambda: self._cleaner.fetch(job.id))
 
     async def _end(self, error: HandlerFailed | None) -> None:
         """Hold back the outcome until the attempt's pods have stopped."""
@@ -132,7 +132,7 @@ class PodAttempt:
         """Deleting a template also deletes its Jobs. An optional step must not tolerate that as its own failure."""
         owner = self._handler.owner
         is_step = owner is not None and owner.kind == model.FLOW_TEMPLATE
-        if owner and is_step and await self._patience.request(lambda: self._cluster.live_owner(owner)) != owner:
+        if owner and is_step and await self._waiter.request(lambda: self._cluster.live_owner(owner)) != owner:
             raise HandlerRemoved(f"FlowTemplate {owner.name} was deleted: {error.reason}", permanent=True) from None
 
     async def _run_until_deadline(self, stored: types_pb2.Job, payload: bytes) -> object:
@@ -148,7 +148,7 @@ class PodAttempt:
         except HandlerFailed as error:
             if not self._deadline.can_prevent_retry(error):
                 raise
-            full = await self._patience.request(lambda: self._cleaner.fetch(self._job.id, types_pb2.JOB_VIEW_FULL))
+            full = await self._waiter.request(lambda: self._cleaner.fetch(self._job.id, types_pb2.JOB_VIEW_FULL))
             raise self._deadline.final_error(error, full.policy.backoff) from None
 
     def _apply_deadline(self, limit: TimeLimit) -> None:
@@ -184,7 +184,7 @@ class PodAttempt:
                     raise HandlerFailed(f"{disrupted} before it finished") from None
                 self._notes.warn(f"{disrupted}, and will be replaced without using an attempt")
                 replacement += 1
-                await self._patience.pause()
+                await self._waiter.pause()
 
     async def _find_adoptable(self, attempt: render.AttemptId) -> int | None:
         """Return the replacement number of the attempt's latest Job. Its payload and template may be outdated."""
@@ -195,20 +195,20 @@ class PodAttempt:
 
     async def _jobs_of(self, attempt: render.AttemptId) -> Sequence[Live]:
         selectors = [f"{label}={value}" for label, value in attempt.labels.items()]
-        return await self._patience.request(lambda: self._cluster.jobs(*selectors))
+        return await self._waiter.request(lambda: self._cluster.jobs(*selectors))
 
     async def _delete_disrupted(self, attempt: render.AttemptId, successor: str) -> None:
         """Delete the Jobs that Kubernetes calls failed. Their successor now records the number of disruptions."""
         for metadata in await self._jobs_of(attempt):
             if metadata["name"] != successor:
                 # A deletion in the foreground would wait for a pod on a lost node.
-                await self._patience.unless_refused(partial(self._cluster.delete_job, metadata, "Background"))
+                await self._waiter.unless_refused(partial(self._cluster.delete_job, metadata, "Background"))
 
     async def _has_owner(self) -> bool:
         """Return whether the Job's owner exists. Kubernetes would otherwise delete the Job at once."""
         if (owner := self._handler.owner) is None:
             return True
-        if (live := await self._cluster.live_owner(owner, self._patience.since)) is None:
+        if (live := await self._cluster.live_owner(owner, self._waiter.since)) is None:
             message = f"{owner.kind} {owner.name} was deleted or recreated; check that the operator is running"
             self._notes.block("OwnerMissing", message)
             return False
@@ -223,12 +223,12 @@ class PodAttempt:
         is_first = stored.attempt == 1 and not (replacement or stored.starts_before_retry)
         while True:
             try:
-                async with self._patience.turn():
+                async with self._waiter.turn():
                     if await self._has_owner():
                         job = self._render(attempt, replacement, payload)
                         if self._handler.workspace is not None:
                             await self._workspace.attach(
-                                job, self._handler, self._lineage, self._patience.since, is_replacement=replacement > 0
+                                job, self._handler, self._lineage, self._waiter.since, is_replacement=replacement > 0
                             )
                         created = await self._cluster.create_job(job)
                         self._notes.unblock()
@@ -248,7 +248,7 @@ class PodAttempt:
                     self._notes.block("KubernetesUnavailable", f"waiting for the Kubernetes API: {error}")
             self._start.check_timeout(self._notes.cause)
             delay_s = max(self._start.waited_s() / 4, cluster.RETRY_S)
-            await self._patience.pause(min(delay_s, start_reports.RECHECK_S * 2))
+            await self._waiter.pause(min(delay_s, start_reports.RECHECK_S * 2))
             if is_first and 0 < stored.expires_at_ms <= self._clock.wall_ms():
                 raise HandlerFailed(
                     with_detail("the job expired before it could start", self._notes.cause), permanent=True
@@ -296,10 +296,10 @@ class PodAttempt:
                 cause = await self._start.report(live, job_pods[-1] if job_pods else None)
                 if is_overdue:
                     self._start.check_timeout(cause)
-                await self._patience.pause(self._start.recheck_s(RECHECK_S), view.changed)
+                await self._waiter.pause(self._start.recheck_s(RECHECK_S), view.changed)
             else:
                 self._check_running(live, job_pods[-1])
-                await self._patience.pause(RECHECK_S, view.changed)
+                await self._waiter.pause(RECHECK_S, view.changed)
 
     async def _check_job(self, name: str, live: Live | None, job_pods: Sequence[Live]) -> Live:
         """Return the Job with all that is known of it. Raises HandlerFailed if the attempt cannot continue."""
@@ -313,7 +313,7 @@ class PodAttempt:
             raise HandlerFailed(f"Job {name} was deleted before it finished", permanent=is_final)
         if not self._store_labels.items() <= live["metadata"]["labels"].items():
             # The Job predates an upgrade or a restore. From now on, this store decides when it stops.
-            await self._patience.unless_refused(lambda: self._cluster.patch_job(name, self._store_labels))
+            await self._waiter.unless_refused(lambda: self._cluster.patch_job(name, self._store_labels))
         self._copy_log(name, job_pods)
         if job_pods and not attempts.recorded_failure(live):
             self._failures.note(job_pods[-1])
@@ -324,7 +324,7 @@ class PodAttempt:
     async def _wait_for_disrupted(self, view: JobView, job_pods: Sequence[Live], disruption: str) -> None:
         """Wait for the next change, or raise _Disrupted if the pods have stopped."""
         if self._stopping.must_wait_for(job_pods):
-            await self._patience.pause(start_reports.RECHECK_S, view.changed)
+            await self._waiter.pause(start_reports.RECHECK_S, view.changed)
             return
         is_lost = bool(job_pods) and not pod_status.is_finished(job_pods[-1])
         await self._drain_log(0 if is_lost else _LOG_DRAIN_S)
@@ -340,11 +340,11 @@ class PodAttempt:
             is_alone = len(job_pods) == 1 and not pods.is_deleting(live)
             if is_alone and attempts.has_succeeded(live, job_pods[0], self._clock.wall_ms()):
                 # A success is decided by the pod alone.
-                pod = await self._patience.request(partial(self._cluster.find_pod, job_pods[0]["metadata"]["name"]))
+                pod = await self._waiter.request(partial(self._cluster.find_pod, job_pods[0]["metadata"]["name"]))
                 if pod is not None and attempts.has_succeeded(live, pod, self._clock.wall_ms()):
                     return live, [pod]
-        live = await self._patience.request(lambda: self._cluster.find_job(name))
-        listed = await self._patience.request(lambda: self._cluster.pods(f"{render.JOB_NAME}={name}")) if live else []
+        live = await self._waiter.request(lambda: self._cluster.find_job(name))
+        listed = await self._waiter.request(lambda: self._cluster.pods(f"{render.JOB_NAME}={name}")) if live else []
         view.replace(live, listed)
         return live, listed
 

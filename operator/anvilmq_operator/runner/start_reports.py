@@ -10,7 +10,7 @@ from anvilmq.runner.output import with_detail
 from anvilmq_operator.plan import attempts, pods
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner.cluster import Cluster
-from anvilmq_operator.runner.patience import Patience
+from anvilmq_operator.runner.waiter import Waiter
 from anvilmq_operator.runner.workspaces import StepWorkspace
 
 RECHECK_S: Final = 5.0
@@ -23,12 +23,12 @@ class StartReports:
     """Measures how long a pod has been waiting to start."""
 
     def __init__(
-        self, cluster: Cluster, workspace: StepWorkspace, notes: Notes, patience: Patience, timeout_s: int
+        self, cluster: Cluster, workspace: StepWorkspace, notes: Notes, waiter: Waiter, timeout_s: int
     ) -> None:
         self._cluster = cluster
         self._workspace = workspace
         self._notes = notes
-        self._patience = patience
+        self._waiter = waiter
         self._timeout_s = timeout_s
         self._began_at: float | None = None
 
@@ -65,9 +65,9 @@ class StartReports:
         else:
             cause = "the Job is suspended" if job["spec"].get("suspend") else ""
         if cause or waited_s >= RECHECK_S:
-            cause = await self._patience.request(lambda: self._workspace.start_problem(job, recently)) or cause
+            cause = await self._waiter.request(lambda: self._workspace.start_problem(job, recently)) or cause
         if not cause and waited_s >= min(RECHECK_S, self._timeout_s or RECHECK_S):
-            warning = await self._patience.request(lambda: self._cluster.last_warning(pod or job, recently))
+            warning = await self._waiter.request(lambda: self._cluster.last_warning(pod or job, recently))
             cause = pods.without_subject(warning)
         if not cause and waited_s >= SLOW_START_S:
             node = pod["spec"].get("nodeName") if pod else None

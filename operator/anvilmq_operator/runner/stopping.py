@@ -20,9 +20,9 @@ from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner import cluster, dependencies, predecessors
 from anvilmq_operator.runner.cleanup import Cleaner
 from anvilmq_operator.runner.cluster import Cluster
-from anvilmq_operator.runner.patience import Patience
 from anvilmq_operator.runner.predecessors import Kind, Predecessor
 from anvilmq_operator.runner.time_limits import time_limit
+from anvilmq_operator.runner.waiter import Waiter
 from anvilmq_operator.runner.watches import Watches
 
 REPORT_AFTER_S: Final = 60.0
@@ -43,7 +43,7 @@ class Stopping:
         handler: Handler,
         job: Job,
         notes: Notes,
-        patience: Patience,
+        waiter: Waiter,
     ) -> None:
         self._cluster = kubernetes
         self._watches = watches
@@ -52,11 +52,11 @@ class Stopping:
         self._handler = handler
         self._job = job
         self._notes = notes
-        self._patience = patience
+        self._waiter = waiter
 
     async def wait_for_predecessors(self, nodes: Lineage, *, is_first_pod: bool) -> None:
         """Wait until no pod of an ended attempt that the next pod follows may be running."""
-        unsettled = await self._patience.request(partial(self._find_unsettled, nodes))
+        unsettled = await self._waiter.request(partial(self._find_unsettled, nodes))
         await self.wait_for(predecessors.find(self._job, nodes, unsettled, is_first_pod=is_first_pod))
 
     async def wait_for(self, earlier: tuple[Predecessor, ...]) -> None:
@@ -65,13 +65,13 @@ class Stopping:
             return
         is_cleanup = any(one.kind is Kind.CLEANUP for one in earlier)
         stop = partial(self._cleaner.stop_ended, earlier, self._job.scheduler)
-        while self.must_wait_for(await self._patience.shared_read(earlier, stop), is_cleanup=is_cleanup):
-            await self._patience.pause(cluster.RETRY_S)
+        while self.must_wait_for(await self._waiter.shared_read(earlier, stop), is_cleanup=is_cleanup):
+            await self._waiter.pause(cluster.RETRY_S)
 
     async def halt(self, job_name: str, annotations: Mapping[str, str]) -> bool:
         """Make Kubernetes stop a Job's pods and start no others, and record why. Return whether that was allowed."""
         change = partial(self._cluster.patch_job, job_name, {}, annotations, spec={"parallelism": 0})
-        return await self._patience.unless_refused(change)
+        return await self._waiter.unless_refused(change)
 
     async def end(self, job_name: str, error: HandlerFailed | None) -> None:
         """Wait for a limited time until a Job's pods have terminated. If the attempt has failed, stop them first."""
@@ -80,10 +80,10 @@ class Stopping:
                 limit.expire_in(self._max_wait_s())
                 is_halted = error is not None and await self.halt(job_name, attempts.verdict_record(error))
                 while True:
-                    listed = await self._patience.request(lambda: self._cluster.pods(f"{attempt.JOB_NAME}={job_name}"))
+                    listed = await self._waiter.request(lambda: self._cluster.pods(f"{attempt.JOB_NAME}={job_name}"))
                     if not self.must_wait_for([pod for pod in listed if is_halted or pods.is_deleting(pod)]):
                         return
-                    await self._patience.pause(cluster.RETRY_S)
+                    await self._waiter.pause(cluster.RETRY_S)
 
     def must_wait_for(self, stopping: Sequence[Live], *, is_cleanup: bool = False) -> bool:
         """Return whether one of the pods may still be running, and report it."""
@@ -113,7 +113,7 @@ class Stopping:
     async def _find_unsettled(self, nodes: Lineage) -> set[str] | None:
         if not self._job.flow_id:
             return set()
-        unsettled = await dependencies.find_unsettled(self._app, self._cluster.shared, nodes, self._patience.since)
+        unsettled = await dependencies.find_unsettled(self._app, self._cluster.shared, nodes, self._waiter.since)
         if unsettled is None:
             return None
         # The broker no longer knows the place of a job that was deleted by force, or by a retry of its loop.

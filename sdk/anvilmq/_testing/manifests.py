@@ -1,4 +1,4 @@
-"""Gives a test environment the resources of manifests, and answers their steps with stubs."""
+"""Gives a test environment the resources of manifests, and replaces their steps with stubs."""
 
 from __future__ import annotations
 

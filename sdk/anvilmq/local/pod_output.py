@@ -48,7 +48,7 @@ class ContainerLog:
 
     @property
     def tail(self) -> bytes:
-        """The end of the output, which can stand in for the termination message of a failed container."""
+        """The end of the output, which can replace the termination message of a failed container."""
         return b"".join(line + b"\n" for line in self._tail)[-_FALLBACK_BYTES:]
 
     def _add(self, lines: list[bytes]) -> None:

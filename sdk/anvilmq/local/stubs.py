@@ -1,4 +1,4 @@
-"""Stubs, which stand in for the pods, requests and handlers of steps."""
+"""Stubs, which replace the pods, requests and handlers of steps."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ class Stub:
         self._error = error
         self._function = function
 
-    async def answer(self, call: StubCall) -> object:
+    async def _run(self, call: StubCall) -> object:
         """Return the result for a call. Raises StubFailed, or the function's AssertionError."""
         if self._error is not None:
             raise StubFailed(self._error)

@@ -16,7 +16,10 @@ def main():
     parser.add_argument("--seeds", type=int, default=60, help="Number of seeds.")
     parser.add_argument("--parallel", type=int, default=6, help="Number of histories that run at a time.")
     parser.add_argument(
-        "--patience", type=float, default=history.PATIENCE_S, help="Seconds without progress before a history fails."
+        "--idle-timeout",
+        type=float,
+        default=history.IDLE_TIMEOUT_S,
+        help="Seconds without progress before a history fails.",
     )
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # This lets the histories stop their processes.
@@ -33,7 +36,7 @@ def main():
         )
 
     seeds = range(options.first, options.first + options.seeds)
-    history.run(directory, seeds, options.parallel, report, patience_s=options.patience)
+    history.run(directory, seeds, options.parallel, report, idle_timeout_s=options.idle_timeout)
     failed = [outcome.seed for outcome in outcomes if outcome.problems]
     if not failed:
         shutil.rmtree(directory)

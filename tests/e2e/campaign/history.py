@@ -18,7 +18,7 @@ from tests.e2e.campaign.installation import Installation, until
 from tests.e2e.campaign.record import Record, condition
 
 EVENTS = 30
-PATIENCE_S = 90
+IDLE_TIMEOUT_S = 90
 """A history fails to converge if something is still wrong after nothing has changed for this long."""
 _MAX_SETTLING_S = 900
 _REFERENCE = "reference"
@@ -38,7 +38,7 @@ class Outcome(NamedTuple):
         return "\n".join([f"The story of seed {self.seed}:", *self.story, "Its problems:", *self.problems])
 
 
-def run(directory, seeds, parallel, on_outcome, *, patience_s=PATIENCE_S):
+def run(directory, seeds, parallel, on_outcome, *, idle_timeout_s=IDLE_TIMEOUT_S):
     """Run a history for each seed, and pass each outcome to a function."""
 
     async def run_all(plane):
@@ -46,7 +46,7 @@ def run(directory, seeds, parallel, on_outcome, *, patience_s=PATIENCE_S):
 
         async def run_one(seed):
             async with turns:
-                on_outcome(await _History(plane, api, seed, patience_s).run())
+                on_outcome(await _History(plane, api, seed, idle_timeout_s).run())
 
         async with connect(plane, connections=0) as api, _reference(plane, api):
             await asyncio.gather(*map(run_one, seeds))
@@ -67,10 +67,10 @@ async def _reference(plane, api):
 
 
 class _History:
-    def __init__(self, plane, api, seed, patience_s):
+    def __init__(self, plane, api, seed, idle_timeout_s):
         self._api = api
         self._seed = seed
-        self._patience_s = patience_s
+        self._idle_timeout_s = idle_timeout_s
         self._namespace = f"history-{seed}"
         self._record = Record(plane, api, self._namespace, seed)
         self._installation = Installation(
@@ -130,7 +130,7 @@ class _History:
             snapshot = await until(self._snapshot, "the broker answers")
             problems = list(checks.convergence(record, self._events.definitions, snapshot))
             now = time.monotonic()
-            if not problems or now - record.changed_at > self._patience_s or now - began_at > _MAX_SETTLING_S:
+            if not problems or now - record.changed_at > self._idle_timeout_s or now - began_at > _MAX_SETTLING_S:
                 return problems, snapshot
 
     async def _snapshot(self):

@@ -34,7 +34,7 @@ Fields = Mapping[str, Any]
 
 
 class Options(NamedTuple):
-    """What the user supplies in place of a cluster.
+    """The images, volumes and network that the user supplies in place of a cluster's.
 
     Attributes:
         images: The image to use in place of another.

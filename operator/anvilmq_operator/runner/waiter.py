@@ -13,7 +13,7 @@ from anvilmq_operator.runner.cluster import Cluster
 T = TypeVar("T")
 
 
-class Patience:
+class Waiter:
     """Repeats an attempt's requests, and knows how old a shared read may be.
 
     Attributes:
