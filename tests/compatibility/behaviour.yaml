@@ -49,6 +49,9 @@ private names:
   chance=lambda: rng=lambda
   from anvilmq._flow_calls import: "#"
   testing._EngineClock: testing.EngineClock
+  anvilmq_operator.pools import Handler, HandlerOwner, Pool: anvilmq.pods.handlers import Handler, HandlerOwner, Pool
+  anvilmq_operator.render import attempt: anvilmq.pods import attempt
+  flow_files.pod_warnings: flow_files.warnings
 
 releases: [0c682d2, 88a466e, b93a2b5, a7a97acc, 0bd1a236, 63bc88ad, 69ed2db9]
 
