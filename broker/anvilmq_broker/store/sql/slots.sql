@@ -43,6 +43,7 @@ SELECT s.graph_id, s.held FROM rows CROSS JOIN slots AS s ON s.watched_id = :id;
 
 -- name: unfinished_job_of_graph
 -- Find the oldest unfinished job at or below a graph. Retention can delete a root's edges, but its flow remains.
+-- `coalesce` keeps PostgreSQL from finding the job through the partial index `jobs_flow`.
 -- Reading `starts` keeps PostgreSQL from searching the index of states, which would otherwise cover the query.
 -- params: graph_id int
 WITH RECURSIVE reached (id) AS (
@@ -91,6 +92,7 @@ SELECT s.graph_id, s.slot, s.held FROM reached CROSS JOIN slots AS s ON s.graph_
 
 -- name: jobs_in_held_slots
 -- Select those jobs that belong to a run that holds a slot. Retention can delete a root's edges, but its flow remains.
+-- `coalesce` keeps PostgreSQL from finding the job through the partial index `jobs_flow`.
 -- each: id int
 WITH RECURSIVE reached (job_id, id) AS (
     SELECT :id, :id FROM rows
@@ -98,7 +100,8 @@ WITH RECURSIVE reached (job_id, id) AS (
 )
 SELECT reached.job_id FROM reached CROSS JOIN slots AS s ON s.graph_id = reached.id WHERE s.held + 0 = 1
 UNION ALL
-SELECT reached.job_id FROM reached CROSS JOIN jobs AS j ON j.id = reached.id CROSS JOIN slots AS s ON s.graph_id = j.flow_id
+SELECT reached.job_id FROM reached CROSS JOIN jobs AS j ON j.id = reached.id
+CROSS JOIN slots AS s ON s.graph_id = coalesce(j.flow_id, 0)
 WHERE reached.job_id = reached.id AND s.held + 0 = 1;
 
 -- name: template_users
