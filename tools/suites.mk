@@ -4,7 +4,7 @@
 
 # CI runs the first list alone, and the others at the same time. The first host targets do not use APT, which the
 # container targets need at their start.
-E2E_ALONE := e2e-celery e2e-failover e2e-campaign
+E2E_ALONE := e2e-celery e2e-failover
 E2E_HOST := workflows e2e-lowest e2e-extras e2e-behaviour e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-s3 e2e-monitoring e2e-data
 E2E_CONTAINERS := e2e-local e2e-images e2e-cluster
 
@@ -76,9 +76,6 @@ e2e-monitoring: $(STAMP) ## Test the alerts and the Grafana queries on Prometheu
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.prometheus
 	@$(BIN)/pytest tests/e2e/monitoring $(ARGS)
 
-e2e-campaign: $(STAMP) ## Run three random histories of the operator and the runner on a control plane (installed with micromamba)
-	@PYTHONSAFEPATH= $(BIN)/python -m tests.e2e.campaign --seeds 3 $(ARGS)
-
 e2e-images: $(STAMP) ## Build, run and push the images (needs a container engine, as e2e-cluster does)
 	@$(BIN)/pytest tests/e2e/images $(ARGS)
 
@@ -122,7 +119,7 @@ simulation: $(STAMP) ## Simulate 5,000 histories that mix every feature, 50 of t
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.simulation $(ARGS)
 
-cluster-campaign: $(STAMP) ## Run 60 random histories of the operator and the runner (e2e-campaign runs 3)
+cluster-campaign: $(STAMP) ## Run 60 random histories of the operator and the runner on a control plane (installed with micromamba)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.e2e.campaign $(ARGS)
 
 power-cuts: $(STAMP) ## Simulate 1,000 power cuts
