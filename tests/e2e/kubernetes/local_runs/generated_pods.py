@@ -99,6 +99,8 @@ def step(seed):
         rng, runAsUser=2000, readOnlyRootFilesystem=True, allowPrivilegeEscalation=False, capabilities={"drop": ["ALL"]}
     )
     security = _some(rng, runAsUser=1000, runAsGroup=3000, fsGroup=4000, supplementalGroups=[5000])
+    if "runAsGroup" in security:
+        security["runAsUser"] = 1000  # containerd cannot create the sandbox of a pod that has a group but no user.
     spec = {"containers": [main], "volumes": _VOLUMES, "securityContext": security, "terminationGracePeriodSeconds": 1}
     spec["initContainers"] = _init_containers(rng)
     pod = {"metadata": {"labels": {"team": "shop"}}, "spec": spec}
