@@ -158,7 +158,7 @@ class Runner:
             raise self._stop(RuntimeError(f"step {attempt.path} has no stub; {remedy}"))
         return attempt.stub
 
-    async def _run_stub(self, stub: Stub, call: StubCall, timeout_s: int | None = None) -> object:
+    async def _call_stub(self, stub: Stub, call: StubCall, timeout_s: int | None = None) -> object:
         """Return a stub's result after its duration. Raises StubFailed or TimeoutError."""
         stub.calls.append(call)
         if timeout_s is not None and stub.duration_s > timeout_s:
@@ -172,7 +172,7 @@ class Runner:
 
     async def _run_stub(self, attempt: _Attempt, stub: Stub, call: StubCall) -> object:
         try:
-            return await self._run_stub(stub, call)
+            return await self._call_stub(stub, call)
         except StubFailed as error:
             raise HandlerFailed(f"the stub of step {attempt.path} failed: {error}") from None
 
@@ -250,7 +250,7 @@ class Runner:
         command = [kubelet.expand(word, variables) for word in words]
         call = _call(attempt, env=variables, command=command, pod=output.pod)
         try:
-            output.simulate_success(await self._run_stub(stub, call, timeout_s))
+            output.simulate_success(await self._call_stub(stub, call, timeout_s))
         except StubFailed as error:
             output.simulate_failure(str(error), stub.exit_code)
         except TypeError as error:
