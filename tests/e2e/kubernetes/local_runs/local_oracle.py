@@ -81,6 +81,8 @@ def outcomes(app, run_id):
     """Approve a run until it has finished. Return the state, the result and the exit code of each job, by its path."""
     wait = job_service_pb2.WaitJobRequest(job_id=run_id, wait_ms=2_000, view=types_pb2.JOB_VIEW_FULL)
     while not (response := app.client.call(job_service_pb2.WaitJobResponse, wait, timeout_s=60).result()).finished:
+        if not response.job.flow_id:
+            continue
         request = flow_service_pb2.ListApprovalsRequest(job_id=run_id)
         for approval in app.client.call(flow_service_pb2.ListApprovalsResponse, request).result().approvals:
             decision = flow_service_pb2.DecideApprovalRequest(job_id=approval.job_id, approve_json="true")

@@ -41,7 +41,11 @@ PARAMETERS = {
     "sales": {"day": "Monday"},
 }
 NESTED_ONLY = ("count-rows", "create-environment", "nightly-sales")
-SECRETS = [secret("push-eu", ACCOUNT="europe"), secret("object-storage", AWS_ACCESS_KEY_ID="key")]
+SECRETS = [
+    secret("mail", RECIPIENT="finance"),
+    secret("push-eu", ACCOUNT="europe"),
+    secret("object-storage", AWS_ACCESS_KEY_ID="key"),
+]
 
 
 def documented():
