@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import docker
@@ -18,6 +18,7 @@ START_ERROR_CODE: Final = 128
 """The exit code that Kubernetes reports for a container whose command could not be started."""
 _LOG_DRAIN_S: Final = 10
 _POLL_S: Final = 1.0
+_MAX_HELD_BYTES: Final = 16_384
 _LISTENING: Final = r"(?m)^\s*\d+: (0{{8}}|0{{32}}):{port:04X} \S+ 0A "
 """Matches a socket in /proc/net/tcp or tcp6 that listens on all addresses. The kubelet cannot reach localhost."""
 
@@ -41,14 +42,19 @@ class Container:
         """Start the container, and copy its output. Attaching first ensures that no line is lost."""
         api = self._engine.api
         loop = asyncio.get_running_loop()
-        chunks = await self._engine.call(api.attach, self.id, stream=True)
+        try:
+            frames = await self._engine.call(api.attach, self.id, stream=True, demux=True)
+        except docker.errors.APIError as error:
+            # Podman looks for the container's program at this point.
+            self.start_error = explain(error)
+            return
 
         def copy() -> None:
             async def feed(chunk: bytes) -> None:
                 log.feed(chunk)
 
-            with contextlib.closing(chunks), contextlib.suppress(OSError, RuntimeError):
-                for chunk in chunks:
+            with contextlib.closing(frames), contextlib.suppress(OSError, RuntimeError):
+                for chunk in _whole_lines(frames):
                     # Waiting for each chunk keeps a flood of output from filling the memory.
                     asyncio.run_coroutine_threadsafe(feed(chunk), loop).result()
 
@@ -61,9 +67,9 @@ class Container:
 
     async def wait(self) -> Mapping[str, Any]:
         """Wait until the container has exited and its output has been copied, and return its state."""
-        assert self._output is not None
         if self.start_error:
             return {"ExitCode": START_ERROR_CODE}
+        assert self._output is not None
         api = self._engine.api
         # The output normally ends with the container. Podman's own wait call notices an exit much later.
         while (state := await self._state_after_output()).get("Running"):
@@ -107,6 +113,20 @@ class Container:
         exec_id = api.exec_create(self.id, list(command))["Id"]
         output = api.exec_start(exec_id)
         return api.exec_inspect(exec_id)["ExitCode"], output.decode(errors="replace")
+
+
+def _whole_lines(frames: Iterable[tuple[bytes | None, bytes | None]]) -> Iterator[bytes]:
+    """Merge standard output and standard error by lines, as a cluster's log does."""
+    unfinished = [b"", b""]
+    for frame in frames:
+        for stream, chunk in enumerate(frame):
+            data = unfinished[stream] + (chunk or b"")
+            end = len(data) if len(data) > _MAX_HELD_BYTES else data.rfind(b"\n") + 1
+            unfinished[stream] = data[end:]
+            if end:
+                yield data[:end]
+    for rest in filter(None, unfinished):
+        yield rest + b"\n"
 
 
 @contextlib.asynccontextmanager

@@ -211,6 +211,10 @@ class _Pod:
         # A running container could turn a subPath into a symbolic link between its check and the start.
         async with node.starting:
             writers = [other for other in node.running if not exposed.isdisjoint(other.writes_to)]
+            if self._engine.is_podman and any(self._network == f"container:{other.id}" for other in writers):
+                # Podman cannot join the network of a paused container.
+                problem = f"on Podman, container {container['name']} cannot mount a subPath that its sidecar can change"
+                raise HandlerFailed(f"{problem}; mount the sidecar's volume with readOnly, or use Docker")
             async with containers.paused(self._engine, writers) if writers else contextlib.nullcontext():
                 mounts = await pod_volumes.mounts(container, variables)
                 config = container_config.build(
