@@ -214,7 +214,7 @@ class Workload:
         """Report that a clean-up step must wait. Its graph gets its whole time limit again, but no more than that."""
         world, (_, number) = self.world, ids.decode(lease["job_id"])
         deadline = f"""SELECT g.expires_at FROM edges JOIN jobs AS g ON g.id = parent_id
-            WHERE child_id = {number} AND g.state < {State.COMPLETED:d} AND g.traits >> {GRAPH_SHIFT} & {CLEANING}"""
+            WHERE child_id = {number} AND g.state < {State.COMPLETED:d} AND g.traits >> {GRAPH_SHIFT} & {CLEANING} <> 0"""
         await world.advance(600)
         if await world.call("ReportProgress", **lease, blocked={"reason": "CleanupDeferred"}):
             left_ms = {at_ms - world.clock.wall_ms() for (at_ms,) in world.select(deadline)}

@@ -14,6 +14,7 @@ import docker
 
 from anvilmq.local.engine.connection import Engine
 
+_UPLOAD_TRIES: Final = 3
 _GO_DIRECTORY: Final = 1 << 31
 _GO_SYMLINK: Final = 1 << 27
 """The API reports a file's type in the bits of Go's FileMode."""
@@ -46,7 +47,16 @@ class Files:
                 member.size = len(entry.content or b"")
                 member.mtime = int(time.time())  # noqa: TID251 - files always have the real time
                 writer.addfile(member, io.BytesIO(entry.content or b""))
-        await self._engine.call(self._engine.api.put_archive, self._id, directory, archive.getvalue())
+        # Podman stops reading at the archive's end marker, and can report a broken pipe if any padding follows it.
+        unpadded = archive.getvalue()[: writer.offset]
+        for tries_left in reversed(range(_UPLOAD_TRIES)):
+            try:
+                await self._engine.call(self._engine.api.put_archive, self._id, directory, unpadded)
+            except docker.errors.APIError as error:
+                if not tries_left or "broken pipe" not in str(error):
+                    raise
+            else:
+                return
 
     async def file_type(self, path: str) -> int | None:
         """Return S_IFDIR, S_IFLNK or S_IFREG for a path, or None if nothing is there."""
