@@ -4,6 +4,7 @@ import io
 import json
 
 import pytest
+import structlog
 
 from anvilmq_cli import main
 from anvilmq_cli.context import Environment
@@ -14,6 +15,14 @@ from tests.support.manifests import container, env, resource, secret, step, temp
 PASSWORD = "hunter2-never-shown"
 SECRET_VARIABLE = {"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "database", "key": "password"}}}
 ALL = ("--stub", "*=null")
+
+
+@pytest.fixture(autouse=True)
+def _unconfigured_logs():
+    """Start as a new process does, and keep the command's log level away from the other tests."""
+    structlog.reset_defaults()
+    yield
+    structlog.reset_defaults()
 
 
 @pytest.fixture
