@@ -74,7 +74,7 @@ def _time_try(chain: Path) -> float:
 
 def _time_stubs(chain: Path, runs: int) -> report.Result:
     paths = {"The chain": chain}
-    for items in (100, 1_000):
+    for items in (100, 999):  # With its root, the larger flow is at the default limit.
         loop = {"name": "loop", "forEach": list(range(items)), "job": _JOB}
         paths[f"A loop of {items:,} items"] = _save(chain.with_name(f"loop-{items}.yaml"), [loop])
     _time_test(chain)  # The first environment imports the broker.
