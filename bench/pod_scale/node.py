@@ -24,7 +24,7 @@ JOB_NAME: Final = "batch.kubernetes.io/job-name"
 
 
 class Program(NamedTuple):
-    """What a container does. It prints `output` as its last line, unless it is stopped."""
+    """The simulated behaviour of a container. It prints `output` as its last line, unless it is stopped."""
 
     seconds: float
     output: str = "done"

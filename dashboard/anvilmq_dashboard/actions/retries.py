@@ -119,7 +119,7 @@ async def plan_done(context: Context, step: types.Job) -> tuple[str, list[flow_a
         return "", []
     # A completed step is repaired by giving it a result, and the plan is the same for every result.
     request = flow_api.RetryFlowRequest(flow_id=step.flow_id, done_step=step.job_id, done_result_json="null")
-    # Submitting the form shows the reason for a refusal.
+    # If the retry is rejected, submitting the form shows the reason.
     with suppress(errors.FailedPrecondition):
         steps = retry_plans.steps_to_run(await retry_plans.fetch(context.admin, request))
         failed = [other for other in steps if other.state == types.JOB_STATE_FAILED and not other.jobless]

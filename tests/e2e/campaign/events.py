@@ -1,4 +1,4 @@
-"""What users and the cluster do during a history."""
+"""The actions of users and the faults of the cluster during a history."""
 
 import asyncio
 import contextlib
@@ -118,7 +118,7 @@ class Events:
         await self._api.apply(path_of(self._namespace, manifest), manifest)
 
     async def _call(self, description, call):
-        """Make a call that the broker may refuse, or may not answer."""
+        """Make a call that the broker may reject, or that may get no response."""
         self._record.tell(description)
         try:
             await call

@@ -127,7 +127,7 @@ class _History:
         while True:
             await asyncio.sleep(3)
             await self._events.approve_all()
-            snapshot = await until(self._snapshot, "the broker answers")
+            snapshot = await until(self._snapshot, "the broker responds")
             problems = list(checks.convergence(record, self._events.definitions, snapshot))
             now = time.monotonic()
             if not problems or now - record.changed_at > self._idle_timeout_s or now - began_at > _MAX_SETTLING_S:

@@ -65,7 +65,7 @@ class Outage:
 
 
 class Action(NamedTuple):
-    """Something that a user did, or may have done if the broker did not answer."""
+    """An action of a user. Its outcome is unknown if the broker did not respond."""
 
     at: float
     kind: str
