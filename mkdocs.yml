@@ -89,10 +89,17 @@ nav:
       - reference/errors.md
       - reference/limits.md
       - reference/semantics.md
-      - reference/bullmq.md
+      - reference/pods.md
+      - reference/durable-handlers.md
+      - reference/node.md
       - reference/local.md
       - reference/platforms.md
       - reference/glossary.md
+  - Compatibility:
+      - reference/cronjobs.md
+      - reference/celery.md
+      - reference/bullmq.md
+      - reference/groupmq.md
   - Contributing:
       - contributing/cluster.md
       - contributing/release.md

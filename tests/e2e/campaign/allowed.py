@@ -7,7 +7,7 @@ _REACTION_S = 5.0
 
 
 def overlap(record, earlier, later):
-    # handlers.md, "Pod failures": Kubernetes itself starts a second pod if a Job is resumed before the runner stops it.
+    # pods.md, "Pod failures": Kubernetes itself starts a second pod if a Job is resumed before the runner stops it.
     if earlier.kubernetes_job == later.kubernetes_job and not record.has_action("delete", earlier.kubernetes_job):
         return True
     # runner/DESIGN.md: a runner that freezes for longer than its lease can create a Job that was already on its way.
@@ -19,17 +19,17 @@ def repetition(record, earlier, later):
     # Rules 9.9 and 9.15: a user asked for it.
     if record.has_action("retry", earlier.run, end=later.started_at):
         return True
-    # handlers.md, "Pod failures": deleting a Job, or the template that owns it, deletes the record of its outcome.
+    # pods.md, "Pod failures": deleting a Job, or the template that owns it, deletes the record of its outcome.
     owner = earlier.position.split("/")[-2:][0]
     if record.has_action("delete", earlier.kubernetes_job) or record.has_action("delete", owner, earlier.started_at):
         return True
     # retries.md: the broker ends an attempt at its timeout, even if its pod has finished and no runner has said so yet.
     if earlier.time_limit == "attemptTimeoutSeconds" and later.attempt > earlier.attempt:
         return True
-    # handlers.md, "Pod failures": a pod that is deleted in the second in which it exits counts as disrupted.
+    # pods.md, "Pod failures": a pod that is deleted in the second in which it exits counts as disrupted.
     if earlier.deleted_at - earlier.ended_at < 1.1:
         return True
-    # handlers.md, "Pod failures": a failure counts only if a runner saw it before the pod was deleted.
+    # pods.md, "Pod failures": a failure counts only if a runner saw it before the pod was deleted.
     was_deleted = earlier.deleted_at < later.started_at
     return was_deleted and record.was_down("runner", earlier.ended_at - _REACTION_S, earlier.deleted_at + _REACTION_S)
 

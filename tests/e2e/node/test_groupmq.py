@@ -13,6 +13,7 @@ GROUPMQ = Peer(
         # GroupMQ's index signature would hide the names of the events.
         "WorkerEvents": "{ [Name in keyof $.WorkerEvents as string extends Name ? never : Name]: 0 }",
     },
+    page="docs/reference/groupmq.md",
 )
 
 

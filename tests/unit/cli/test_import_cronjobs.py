@@ -125,8 +125,8 @@ def test_guide_lists_exactly_the_differences_that_the_importer_reports(shell):
     )
     errors = shell.run("import cronjobs", stdin=json.dumps(unusual)).err
     paths = re.findall(r"^(?:warning: stdin: report|unlike a CronJob): (\S+?)(?:\.rules\S+)?:", errors, re.MULTILINE)
-    page = (Path(__file__).parents[3] / "docs" / "howto" / "migrate-cronjobs.md").read_text(encoding="utf-8")
-    section = page.partition("### Differences")[2].partition("\n### ")[0]
+    page = (Path(__file__).parents[3] / "docs" / "reference" / "cronjobs.md").read_text(encoding="utf-8")
+    section = page.partition("## Differences")[2].partition("\n## ")[0]
     listed = re.findall(r"`(\w+)`", " ".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)))
     assert set(listed) == {path.rpartition(".")[2] for path in paths}
 
