@@ -20,7 +20,7 @@ from typing import Self
 
 _START_S = 60.0
 _STOP_S = 40.0
-_POLL_INTERVAL_S = 0.01
+_POLL_INTERVAL_S = 0.03
 _port_reservations = contextlib.ExitStack()
 atexit.register(_port_reservations.close)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import sys
 
+from anvilmq_broker.app import lean
 from anvilmq_common.platforms import UnsupportedPlatform, require_posix
 
 
@@ -14,6 +15,7 @@ def main() -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         # There is nothing to clean up yet. The supervisor replaces these handlers when it starts.
         signal.signal(number, lambda *_: sys.exit(1 if is_offline else 0))
+    lean.block_rich_import()
     try:
         require_posix("the broker")
         if is_offline:

@@ -10,7 +10,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from anvilmq_broker.app import lean
+import structlog
+
 from anvilmq_broker.app import settings as app_settings
 from anvilmq_broker.app.control import EXIT_STARTUP_ERROR, camel_case
 from anvilmq_broker.domain.errors import StartupError
@@ -27,9 +28,6 @@ def run() -> int:
     except SettingsInvalid as invalid:
         return _fail_startup("settings_invalid", str(invalid))
     os.umask(0o077)
-    lean.block_rich_import()
-    import structlog
-
     from anvilmq_broker.app import logs
     from anvilmq_broker.app.addresses import AddressTaken
     from anvilmq_broker.app.supervisor import Supervisor

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from importlib import metadata
 from typing import TYPE_CHECKING, Annotated, Any
 
 from anvilmq_cli import exits
@@ -26,6 +25,8 @@ async def version(
 
     If the broker is unreachable, the client version is still printed and the exit code is 5.
     """
+    from importlib import metadata
+
     client_version = metadata.version("anvilmq")
     if client:
         _print(cli, client_version, None)

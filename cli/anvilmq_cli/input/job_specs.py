@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Annotated, Any, TypedDict, TypeVar
 
 import msgspec
 
-from anvilmq.manifests import parsing
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.input import times, values
 from anvilmq_cli.input.options import option
@@ -283,6 +282,8 @@ def from_line(line: bytes, queue: str, name: str | None) -> JobSpec:
     If `name` is set, the line is the payload. Otherwise it is a JobSpec in protobuf JSON, except that `data` holds
     any JSON value and `dataBase64` holds a binary payload.
     """
+    from anvilmq.manifests import parsing
+
     if wrong_encoding := parsing.encoding_problem(line):
         raise LineError(wrong_encoding)
     if name is not None:

@@ -11,7 +11,6 @@ from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input import times, values
 from anvilmq_cli.input.options import option
-from anvilmq_common.install import install_command
 from anvilmq_common.platforms import require_posix
 
 _LEVELS = ("debug", "info", "warning", "error")
@@ -72,6 +71,8 @@ def run(
     try:
         from anvilmq.contrib.celery.worker import CeleryWorker, Options, Unsupported
     except ModuleNotFoundError as error:
+        from anvilmq_common.install import install_command
+
         message = f"error: {error.name} is not installed; install it with: {install_command('celery')}"
         raise exits.CommandExit(exits.FAILED, message) from error
     if (level := loglevel.lower()) not in _LEVELS:

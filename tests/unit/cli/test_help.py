@@ -107,7 +107,7 @@ try:
     main()
 except SystemExit as end:
     assert end.code == 0, end.code
-heavy = ["grpc", "google.protobuf", "anvilmq_proto", "anvilmq_broker", "asyncio", "rich", "shop"]
+heavy = ["grpc", "google.protobuf", "anvilmq_proto", "anvilmq_broker", "asyncio", "rich", "yaml", "urllib.request", "shop"]
 print("loaded:", [name for name in heavy if name in sys.modules])
 """
 
