@@ -25,6 +25,8 @@ RELEASES = SETTINGS["releases"]
 TESTED_RELEASE = os.environ.get("TESTED_RELEASE")
 # The release's packages are left out, so that only the current ones can be imported.
 PATHS = ["README.md", "docs", "examples", "pyproject.toml", "tests", "tools"]
+DOCUMENT_TESTS = "tests/e2e/docs/test_documents.py"
+PAGE_TESTS = {"docs/howto": "test_each_guide_works_as_written", "docs/tutorial": "test_each_tutorial_works_as_written"}
 
 
 def run(release, arguments):
@@ -39,10 +41,22 @@ def run(release, arguments):
         if (programs := HERE / f"programs_{release}.py").exists():
             shutil.copy(programs, Path(directory, "tests/unit/sdk/test_programs.py"))
         ignored = [f"--ignore=tests/unit/sdk/{name}" for name in SETTINGS["private tests"]]
-        tests = ["tests/e2e/docs/test_documents.py", "tests/unit/sdk", *ignored]
+        repeated = [f"--deselect={DOCUMENT_TESTS}::{test}" for test in tests_of_unchanged_pages(Path(directory))]
+        tests = [DOCUMENT_TESTS, "tests/unit/sdk", *ignored, *repeated]
         command = [sys.executable, "-m", "pytest", "-p", "behaviour", *tests, *arguments]
         print(f"Running the programs of {release}", flush=True)
         return subprocess.call(command, cwd=directory, env=os.environ | {"TESTED_RELEASE": release})
+
+
+def tests_of_unchanged_pages(checkout):
+    """Yield the tests of the pages whose code blocks are the same today, because `make test` already runs those."""
+    from tests.e2e.docs import snippets
+
+    for directory, test in PAGE_TESTS.items():
+        for released in sorted((checkout / directory).glob("*.md")):
+            current = snippets.ROOT / directory / released.name
+            if current.exists() and snippets.read(str(current)) == snippets.read(str(released)):
+                yield f"{test}[{released.name}]"
 
 
 def rename_private_names(path):
