@@ -18,10 +18,10 @@ _POLL_S = 0.1
 
 
 class Approver:
-    """Answers each approval once it is due.
+    """Decides each approval once it is due.
 
     Raises:
-        UsageError: A pattern matches no approval, or an approval has no answer and nobody can be asked.
+        UsageError: A pattern matches no approval, or an approval matches no pattern and stdin is not a terminal.
     """
 
     def __init__(self, terminal: Terminal, steps: Sequence[Step], approved: list[str], rejected: list[str]) -> None:
@@ -34,14 +34,14 @@ class Approver:
                 if not any(stubs.may_match(pattern, step) for step in self._steps):
                     raise UsageError(flag, f"no approval matches {pattern!r}; {stubs.list_paths(self._steps)}")
         for step in self._steps:
-            has_answer = any(self._answer_for(path) is not None for path in (step.path, step.item_path))
-            if not has_answer and not terminal.stdin.isatty():
+            is_decided = any(self._decision_for(path) is not None for path in (step.path, step.item_path))
+            if not is_decided and not terminal.stdin.isatty():
                 remedy = f"add --approve {step.path} or --reject {step.path}"
                 raise step.resource.error(
-                    f"{step.field}.signal: stdin is not a terminal, so nobody can decide; {remedy}"
+                    f"{step.field}.signal: stdin is not a terminal, so the command cannot prompt for a decision; {remedy}"
                 )
 
-    def _answer_for(self, path: str) -> bool | None:
+    def _decision_for(self, path: str) -> bool | None:
         names = (path, stubs.without_indexes(path))
         if any(stubs.matches(pattern, *names) for pattern in self._rejected):
             return False
@@ -54,7 +54,7 @@ class Approver:
         while self._steps:
             await asyncio.sleep(_POLL_S)
             for approval in (await admin.list_approvals(ListApprovalsRequest())).approvals:
-                is_approved = self._answer_for(approval.step)
+                is_approved = self._decision_for(approval.step)
                 if is_approved is None:
                     is_approved = await self._ask(approval.step)
                 request = DecideApprovalRequest(job_id=approval.job_id)
@@ -68,7 +68,7 @@ class Approver:
                     self._terminal.note(f"step {approval.step} is no longer waiting: {error.message}")
 
     async def _ask(self, step: str) -> bool:
-        """Read an answer without blocking the steps that are running."""
+        """Prompt for a decision without blocking the steps that are running."""
         self._terminal.error(f"Approve step {step}? [y/N]")
         loop = asyncio.get_running_loop()
         descriptor = self._terminal.stdin.fileno()

@@ -73,7 +73,7 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
         try:
             written = await _write(ctx, current, step.status)
         except KubeError as error:
-            ctx.run_line.note_refusal(key, is_denied=error.is_denied)
+            ctx.run_line.note_rejection(key, is_denied=error.is_denied)
             raise
         current = msgspec.structs.replace(current, status=step.status)
         if not written:
@@ -206,7 +206,7 @@ async def _submit(ctx: Context, resource: model.Resource) -> None:
         verdict = verdicts.from_error(error)
         if verdict.reason in (Reason.BROKER_NOT_READY, Reason.TEMPLATE_NOT_READY):
             ctx.retry_resync(resource.key.namespace)
-        ctx.run_line.note_refusal(resource.key, is_refused=verdict.reason is Reason.TEMPLATE_NOT_READY)
+        ctx.run_line.note_rejection(resource.key, is_rejected=verdict.reason is Reason.TEMPLATE_NOT_READY)
         status = plan.rejected(resource, verdict, ctx.clock.wall_ms())
     else:
         ctx.reset_resync_backoff(resource.key.namespace)

@@ -23,7 +23,7 @@ class _Pending:
     Attributes:
         arrival: Its place among the watch events, or 0 if it was listed or has had to wait.
         may_exist: Whether a submission has begun, after which its template no longer matters.
-        is_refused: Whether its last submission was refused for a reason that other templates do not share.
+        is_rejected: Whether its last submission was rejected for a reason that other templates do not share.
         is_denied: Whether the operator may not write its status, and so cannot submit it.
     """
 
@@ -34,7 +34,7 @@ class _Pending:
     version: str
     arrival: int = 0
     may_exist: bool = False
-    is_refused: bool = False
+    is_rejected: bool = False
     is_denied: bool = False
 
     @property
@@ -86,12 +86,12 @@ class RunLine:
         elif event_type is None:
             self._incomplete.add(key.namespace)
 
-    def note_refusal(self, key: model.Key, *, is_refused: bool = False, is_denied: bool = False) -> None:
+    def note_rejection(self, key: model.Key, *, is_rejected: bool = False, is_denied: bool = False) -> None:
         """Record whether the last attempt to submit a run showed that others must pass it."""
         if (pending := self._pending[key.namespace].get(key.name)) is None:
             return
-        is_news = (is_refused, is_denied) != (pending.is_refused, pending.is_denied)
-        pending.is_refused = is_refused
+        is_news = (is_rejected, is_denied) != (pending.is_rejected, pending.is_denied)
+        pending.is_rejected = is_rejected
         pending.is_denied = is_denied
         if is_news:
             self._wake_followers(key)
@@ -148,7 +148,7 @@ class RunLine:
                 self._wake_followers(pending.key)  # One of them may now be ahead of it.
 
     def _holds_up(self, earlier: _Pending, later: _Pending) -> bool:
-        if earlier.is_denied or (earlier.is_refused and earlier.template != later.template):
+        if earlier.is_denied or (earlier.is_rejected and earlier.template != later.template):
             return False
         return self._can_start(earlier)
 

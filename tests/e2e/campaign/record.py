@@ -79,7 +79,7 @@ class Record(Node):
         is_calm: Whether new pods succeed at once.
         live: The resources that exist, by plural and name.
         versions: The time and the content of each version of a resource, by its name. None stands for its deletion.
-        notices: The changes that the receiver was told of.
+        notices: The changes that were reported to the receiver.
         changed_at: When a pod or a resource's readiness or outcome last changed.
     """
 

@@ -10,7 +10,7 @@ import { Execution, TooSlow } from "./execution";
 import { type Call, generate, jobsOf } from "./program";
 import { SCALE, sides } from "./support";
 
-const PATIENCE_MS = Number(process.env.DIFFERENTIAL_PATIENCE_MS ?? 30_000);
+const TIMEOUT_MS = Number(process.env.DIFFERENTIAL_TIMEOUT_MS ?? 30_000);
 const FIRST_SEED = Number(process.env.DIFFERENTIAL_SEED ?? 1);
 const PROGRAMS = Number(process.env.DIFFERENTIAL_PROGRAMS ?? 6 * SCALE);
 
@@ -19,7 +19,7 @@ let nextLeadMs = 200;
 
 /** Events arrive later than the changes that they describe, so this reads both sides until they agree. */
 async function agree(real: Execution, layer: Execution, applied: Call[]): Promise<void> {
-  for (const deadline = Date.now() + PATIENCE_MS; ; await sleep(25)) {
+  for (const deadline = Date.now() + TIMEOUT_MS; ; await sleep(25)) {
     // Reading a side that is still working would only slow it down.
     if (layer.runCount < real.runCount && Date.now() < deadline) continue;
     const observations = await Promise.all([real.observe(), layer.observe()]);

@@ -124,15 +124,15 @@ async def open_node(
 
 
 async def _check_network(engine: Engine, name: str) -> None:
-    refusal = EngineError("--network: a pod cannot use the host's network or a container's; name a bridge network")
+    not_a_bridge = "--network: a pod cannot use the host's network or a container's; name a bridge network"
     if name == "host" or ":" in name:
-        raise refusal
+        raise EngineError(not_a_bridge)
     try:
         details = await engine.call(engine.api.inspect_network, name)
     except docker.errors.NotFound:
         raise EngineError(f"--network: the engine has no network named {name!r}; create it first") from None
     if details.get("Driver") == "host":
-        raise refusal
+        raise EngineError(not_a_bridge)
 
 
 class _Pod:

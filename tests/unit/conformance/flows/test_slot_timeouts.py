@@ -46,7 +46,7 @@ async def test_any_report_ends_the_attempt_as_a_timeout_and_frees_the_slot(api, 
     assert await places(api, waiter) == [0]
 
 
-async def test_worker_that_never_reports_is_told_to_stop_and_costs_30_seconds(api):
+async def test_worker_that_never_reports_is_interrupted_and_costs_30_seconds(api):
     delivery, waiter = await start(api)
     await api.engine.advance(1_000)
     renewed = await api.call("RenewLeases", leases=[{"job_id": delivery.job_id, "lease_token": delivery.lease_token}])

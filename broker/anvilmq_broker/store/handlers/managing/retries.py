@@ -117,7 +117,7 @@ def _other_failed_steps(plan: Plan) -> list[Job]:
 
 
 def apply(tx: Transaction, plan: Plan, **options: bool) -> list[Effect]:
-    """Carry out a plan, with the options of `lifecycle.retry`. This cannot be refused."""
+    """Apply a plan, with the options of `lifecycle.retry`. This cannot be refused."""
     effects: list[Effect] = []
     retry_slots.renew(tx, plan.slots.renewals)
     for index, reset in enumerate(plan.resets):

@@ -143,7 +143,7 @@ def _for_done_steps(tx: Transaction, nodes: list[Job], command: RetryFlow, done:
 def build(
     tx: Transaction, resets: Sequence[Reset | Rejection], allowed: list[str] | None, done: Sequence[Job] = ()
 ) -> Plan | Rejection:
-    """Complete and check a plan. A refusal at any depth refuses all of it."""
+    """Complete and check a plan. If any part is rejected, the whole plan is."""
     chosen = []
     for reset in resets:
         if isinstance(reset, Rejection):
