@@ -102,11 +102,18 @@ async def _scan_tail(
 
 async def _scan(kubernetes: Cluster, pod: str, query: Mapping[str, str]) -> tuple[int, bytes, int]:
     """Return the number of lines, the last line, and the length of the longest line before it."""
-    splitter, count, last, longest = output.LineSplitter(MAX_RESULT_BYTES + 100), 0, b"", 0
+    splitter = output.LineSplitter(MAX_RESULT_BYTES + 100)
+    count = 0
+    last = b""
+    longest = 0
     async with kubernetes.read_log(pod, query) as content:
         is_open = True
         while is_open:
-            is_open = bool(chunk := await content.readany())
-            for line in splitter.feed(chunk) if is_open else splitter.finish():
-                count, last, longest = count + 1, line, max(longest, len(last))
+            chunk = await content.readany()
+            is_open = bool(chunk)
+            lines = splitter.feed(chunk) if is_open else splitter.finish()
+            for line in lines:
+                count += 1
+                longest = max(longest, len(last))
+                last = line
     return count, last, longest

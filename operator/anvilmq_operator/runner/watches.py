@@ -64,8 +64,8 @@ class JobView:
 
     def replace(self, job: Live | None, pods: Sequence[Live]) -> None:
         """Record a fresh read. `changed` must have been clear at its start."""
-        for kind, objects in (("Job", [job] if job else []), ("Pod", pods)):
-            self._objects[kind] = {live["metadata"]["name"]: live for live in objects}
+        self._objects["Job"] = {job["metadata"]["name"]: job} if job else {}
+        self._objects["Pod"] = {pod["metadata"]["name"]: pod for pod in pods}
         # An event that arrived in the meantime may have been newer than the read.
         self.is_doubtful = self.changed.is_set()
 
@@ -170,7 +170,8 @@ class Watches:
     async def _check(self, kind: str, selector: str) -> bool:
         """Put the views that differ from a list in doubt, and return False if there are any."""
         views = ((name, view) for name, group in self._views.items() for view in group if not view.is_doubtful)
-        if not (before := [(name, view, view.updates[kind], view.versions(kind)) for name, view in views]):
+        before = [(name, view, view.updates[kind], view.versions(kind)) for name, view in views]
+        if not before:
             return True
         try:
             listed = await self._list_versions(kind, selector)

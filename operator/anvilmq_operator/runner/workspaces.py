@@ -49,6 +49,8 @@ Response = TypeVar("Response", bound=Message)
 _CLAIM: Final = "PersistentVolumeClaim"
 _LOCKS: Final = weakref.WeakValueDictionary[str, asyncio.Lock]()
 """Makes the steps of a scope that start together wait for the first one to create the claim."""
+_CREATION_LOCK: Final = "any scope"
+"""The key in `_LOCKS` that lets only one scope create its owner and claim at a time. It is not a valid ID."""
 
 _log = structlog.get_logger("anvilmq.runner")
 
@@ -126,8 +128,10 @@ class StepWorkspace:
             raise HandlerFailed(str(error), permanent=True) from None
 
     async def _record(self, uid: str, nodes: Sequence[types.Job]) -> None:
-        progress, is_private = self._notes.progress, self._scope_id != self._flow_id
-        progress.workspace, progress.scope = uid, self._scope_id if is_private else msgspec.UNSET
+        progress = self._notes.progress
+        is_private = self._scope_id != self._flow_id
+        progress.workspace = uid
+        progress.scope = self._scope_id if is_private else msgspec.UNSET
         self._notes.save()
         # Retention can delete the jobs inside a completed loop or template, so those nodes get the record too.
         record = {WORKSPACE_KEY: uid} | ({SCOPE_KEY: self._scope_id} if is_private else {})
@@ -147,8 +151,12 @@ class StepWorkspace:
     async def _provide(self, job: Live, scope: Scope, path: str, since: float | None) -> Live:
         """Return a claim that has the files of every completed step, and create it if none has completed."""
         # An earlier read is enough to use a claim that has been checked, but not to change anything.
-        for read_since in dict.fromkeys((since, None)):
-            owner, claim = await self._find("Job", read_since), await self._find(_CLAIM, read_since)
+        reads: list[float | None] = [None]
+        if since is not None:
+            reads = [since, None]
+        for read_since in reads:
+            owner = await self._find("Job", read_since)
+            claim = await self._find(_CLAIM, read_since)
             is_usable = bool(owner and claim and not pods.is_deleting(owner) and not pods.is_deleting(claim))
             uid = claim["metadata"]["uid"] if claim and is_usable else ""
             if claim and owner and owner["metadata"]["labels"].get(render.CLAIM_UID) == uid:
@@ -220,7 +228,7 @@ class StepWorkspace:
         job = copy.deepcopy(job)
         self._mount(job, path, [workspace.access_mode])
         # Otherwise, two runs could keep creating and giving up their owners at the same moments.
-        async with _LOCKS.setdefault("", asyncio.Lock()):
+        async with _LOCKS.setdefault(_CREATION_LOCK, asyncio.Lock()):
             owner = owner or await self._create(render.owner(job, scope.id, workspace, template))
             try:
                 await self._require_admission(job)

@@ -68,7 +68,9 @@ async def _completed_steps_in_plan(admin: Admin, request: RetryFlowRequest | Ret
 
 async def _deleted_workspaces(admin: Admin, root: FlowTree) -> list[set[str]]:
     """Return the IDs of the jobs that used each workspace whose run has completed."""
-    flow_id, users, completed = root.job.job_id, defaultdict[str, set[str]](set), set[str]()
+    flow_id = root.job.job_id
+    users: defaultdict[str, set[str]] = defaultdict(set)
+    completed: set[str] = set()
     selection = JobFilter(flow_id=flow_id, states=[types.JOB_STATE_COMPLETED])
     request = ListJobsRequest(filter=selection, view=types.JOB_VIEW_FULL, page_size=1_000, omit_payloads=True)
     async for page in paging.all_pages(request, lambda: admin.list_jobs(request)):
@@ -86,9 +88,13 @@ def _repeated(graph: FlowTree, path: list[str]) -> set[str]:
     step = next((child for child in graph.children if child.job.node_key == path[0]), None)
     if step is None:
         return set()
-    names, jobs = {path[0]}, _repeated(step, path[1:])
-    for later in flow_steps.in_running_order(graph) if flow_steps.is_graph(graph) else ():
-        if names.intersection(later.node.step.depends_on) or later.node.step.cleanup > step.step.cleanup:
+    jobs = _repeated(step, path[1:])
+    if not flow_steps.is_graph(graph):
+        return jobs
+    names = {path[0]}
+    for later in flow_steps.in_running_order(graph):
+        cleans_up_again = later.node.step.cleanup and not step.step.cleanup
+        if cleans_up_again or names.intersection(later.node.step.depends_on):
             names.add(later.name)
             jobs |= _repeated(later.node, [])
     return jobs

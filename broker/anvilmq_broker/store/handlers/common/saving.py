@@ -131,16 +131,21 @@ def note_finished_steps(tx: Transaction, jobs: Sequence[Job]) -> None:
 def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
     """Prepare follow-up jobs. They are added after the handler, which may be numbering new jobs of its own."""
     settings = {job.queue: tx.controls(tx.get_or_create_queue(job.queue)).settings for job in failed}
-    if followed := {job.number: job for job in failed if dead_letters.applies(job, settings[job.queue])}:
-        bodies, chains = records.bodies_of(tx.db, list(followed)), records.chains_of(tx.db, list(followed))
-        for number, job in followed.items():
-            if follow_up := dead_letters.follow_up(job, bodies[number], chains.get(number), settings[job.queue]):
-                tx.staged.follow_ups.append(follow_up)
+    followed = {job.number: job for job in failed if dead_letters.applies(job, settings[job.queue])}
+    if not followed:
+        return
+    bodies = records.bodies_of(tx.db, list(followed))
+    chains = records.chains_of(tx.db, list(followed))
+    for number, job in followed.items():
+        follow_up = dead_letters.follow_up(job, bodies[number], chains.get(number), settings[job.queue])
+        if follow_up:
+            tx.staged.follow_ups.append(follow_up)
 
 
 def _update_derived_state(tx: Transaction, change: Change) -> None:
     """Update the counts, event log and ready time for a saved change."""
-    before, after = change.before, change.job
+    before = change.before
+    after = change.job
     queue = tx.get_or_create_queue(after.queue)
     if before.state is not after.state:
         tx.count(queue.id, before.state, -1)

@@ -44,7 +44,9 @@ def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
 
 def cancel_calls(tx: Transaction) -> list[Effect]:
     """Cancel the jobs that compensating handlers have called, with their descendants (rule 10.10)."""
-    numbers, tx.staged.cancelled_calls, effects = tx.staged.cancelled_calls, [], list[Effect]()
+    numbers = tx.staged.cancelled_calls
+    tx.staged.cancelled_calls = []
+    effects: list[Effect] = []
     while numbers and (called := tx.load_many(numbers)):
         trees = subtrees.load(tx, called)
         effects += cancel_all(tx, trees.jobs, "the job that called it was cancelled")[2]
@@ -76,15 +78,24 @@ def cancel_all(
         The number of cancelled jobs, the number of jobs that were asked to stop or to clean up, and the effects.
     """
     changes = saving.ChangeBuffer(tx, jobs)
-    cancelled, signalled, interrupts = 0, 0, list[Effect]()
-    spared, waiting = (set[int](), dict[int, int]()) if force else _spare_cleanup(tx, jobs, target, timed_out=timed_out)
-    for job in (job for job in jobs if job.number not in spared):
+    cancelled = 0
+    signalled = 0
+    interrupts: list[Effect] = []
+    spared: set[int] = set()
+    waiting: dict[int, int] = {}
+    if not force:
+        spared, waiting = _spare_cleanup(tx, jobs, target, timed_out=timed_out)
+    for job in jobs:
+        if job.number in spared:
+            continue
         # Cancelling an earlier node may have changed this one.
-        current, caused_by = changes.jobs[job.number], causes[job.number] if causes else None
+        current = changes.jobs[job.number]
+        caused_by = causes[job.number] if causes else None
         is_late = timed_out and job.number == target
         if job.number in waiting:
             change = cleanup.stop(current, reason, waiting[job.number], tx.now_ms, caused_by, timed_out=is_late)
-            signalled += change is None
+            if change is None:
+                signalled += 1
             tx.staged.graph_nodes.add(job.number)
         elif is_late:
             change = cleanup.exceed_deadline(current, tx.now_ms)
@@ -96,8 +107,10 @@ def cancel_all(
         if change is None:
             continue
         changes.apply(change)
-        cancelled += change.ended
-        signalled += not change.ended
+        if change.ended:
+            cancelled += 1
+        else:
+            signalled += 1
         if job.token is not None:
             cause = InterruptCause.CANCEL_REQUESTED
             interrupts.append(protocol.Interrupted(job.number, job.created_ms, job.token, cause, reason))
@@ -156,7 +169,8 @@ def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
         return []
     if (definition := graph_rows.definitions(tx.db, [job.number]).get(job.number)) is None:
         return damage.set_aside(tx, job.number, damage.MissingSteps())
-    nodes, step = subtrees.descendants(tx, job), graph.step_of(definition)
+    nodes = subtrees.descendants(tx, job)
+    step = graph.step_of(definition)
     if job.awaits_slot:
         messages = slot_timeouts.describe(tx, nodes)
         effects = saving.save(tx, slots.time_out(job, messages.run, tx.now_ms))

@@ -75,7 +75,7 @@ def _obstacle(job: Job) -> str | None:
         return "it is not a step of a graph; retry it instead"
     if not job.terminal:
         return "it has not finished; wait for it, or cancel it first"
-    # A restart makes a step UNRESOLVED until its graph releases it, so an earlier attempt cannot stand in for an approval.
+    # A restart makes a step UNRESOLVED until its graph releases it, so an earlier attempt cannot bypass an approval.
     if not job.starts or job.graph_flags & UNRESOLVED:
         return "it was not attempted; retry the flow instead"
     return None
@@ -101,7 +101,8 @@ def complete(tx: Transaction, steps: Sequence[Job], done: DoneSteps) -> list[Eff
     """Complete steps that a retry has just reset. `steps` are their jobs before that retry."""
     note = f"marked as done by {done.token_name}" if done.token_name else "marked as done"
     if done.result:
-        result, content_type = done.result, ""
+        result = done.result
+        content_type = ""
     else:
         result, content_type = step_rules.unavailable(f"it was {note} without a result")
     changes = saving.ChangeBuffer(tx, tx.load_many([step.number for step in steps]))

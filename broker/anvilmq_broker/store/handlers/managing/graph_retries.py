@@ -60,7 +60,9 @@ class StoredGraph:
     """The jobs and steps of one flow, which can contain several graphs."""
 
     def __init__(self, tx: Transaction, root: JobRef, nodes: Sequence[Job] | None = None) -> None:
-        self.jobs = {job.number: job for job in (flows.nodes_of(tx, root) if nodes is None else nodes)}
+        if nodes is None:
+            nodes = flows.nodes_of(tx, root)
+        self.jobs = {job.number: job for job in nodes}
         self._db = tx.db
         self._done: set[int] = set()
         self._parents = {child: parent for child, parent, _ in tx.db.run("flow_edges", root.number)}
@@ -73,13 +75,15 @@ class StoredGraph:
         for number, name, info, owner in tx.db.run("graph_infos", root.number):
             self._infos[number] = graph_rows.decode_info(info)
             if name:
-                self._names[number], self._steps[owner][name] = name, number
+                self._names[number] = name
+                self._steps[owner][name] = number
         self._dependents: defaultdict[int, list[int]] = defaultdict(list)
         for steps in self._steps.values():
             cleanups = [number for number in steps.values() if self._infos[number].cleanup]
             for number in steps.values():
                 # Running any other step again is a new run of the graph, which must clean up again.
-                self._dependents[number] += () if self._infos[number].cleanup else cleanups
+                if not self._infos[number].cleanup:
+                    self._dependents[number] += cleanups
                 for name in self._infos[number].depends_on:
                     self._dependents[steps[name]].append(number)
 
@@ -90,9 +94,11 @@ class StoredGraph:
             restart: Whether the targets start from scratch, like the steps downstream of them.
         """
         queues = [*(job.queue for job in self.jobs.values()), *(info.queue for info in self._infos.values())]
-        incomplete = filter(None, map(self._check_retained, targets))
-        if (rejection := queue_scope.check_queues(set(queues), allowed) or next(incomplete, None)) is not None:
+        if (rejection := queue_scope.check_queues(set(queues), allowed)) is not None:
             return rejection
+        for target in targets:
+            if (rejection := self._check_retained(target)) is not None:
+                return rejection
         chosen = self._choose(targets)
         path = {node for number in chosen for node in self._path(number)}
         if (owner := self._find_cleaning(path)) is not None:
@@ -100,14 +106,15 @@ class StoredGraph:
         restarted = self._restarted(chosen, path, targets if restart else ())
         removed = self._descendants(restarted)
         reopened = {number for number in path if self.jobs[number].terminal}
-        numbers = ((chosen | reopened | restarted) & self.jobs.keys()) - {job.number for job in removed}
-        jobs = [job for number in sorted(numbers) if _has_progressed(job := self.jobs[number])]
+        removed_numbers = {job.number for job in removed}
+        numbers = ((chosen | reopened | restarted) & self.jobs.keys()) - removed_numbers
+        candidates = [self.jobs[number] for number in sorted(numbers)]
+        jobs = [job for job in candidates if _has_progressed(job)]
         if (rejection := self._check_idle(jobs, removed)) is not None:
             return rejection
         gates = {job.number: self._gate(job) for job in jobs if job.number in restarted}
-        templates = self._current_templates(
-            path - restarted, {job.number for job in jobs} - self._done, {job.number for job in removed}
-        )
+        to_run = {job.number for job in jobs} - self._done
+        templates = self._current_templates(path - restarted, to_run, removed_numbers)
         if isinstance(templates, Rejection):
             return templates
         nesting_steps = {
@@ -178,25 +185,31 @@ class StoredGraph:
 
     def _check_idle(self, reset: list[Job], removed: list[Job]) -> Rejection | None:
         """Reject a retry that would reset or remove a job that is running or has yet to clean up."""
-        affected = [*reset, *removed, *self._descendants(job.number for job in reset if job.number in self._names)]
-        if (active := next((job for job in affected if job.state is State.ACTIVE), None)) is not None:
-            return rejections.step_active(active, self._step_name(active.number))
+        steps = [job.number for job in reset if job.number in self._names]
+        for job in (*reset, *removed, *self._descendants(steps)):
+            if job.state is State.ACTIVE:
+                return rejections.step_active(job, self._step_name(job.number))
         # A restart deletes a node's children, which would abandon whatever they have yet to clean up.
-        unstarted = _reachable((job.number for job in self.jobs.values() if job.awaits_slot), self._children)
-        owed = (job for job in removed if job.graph_flags & CLEANUP and not (job.terminal or job.number in unstarted))
-        if (step := next(owed, None)) is not None:
-            return rejections.cleaning_up(self.jobs[self._parents[step.number]])
+        in_line = [job.number for job in self.jobs.values() if job.awaits_slot]
+        unstarted = _reachable(in_line, self._children)
+        for job in removed:
+            is_pending_cleanup = job.graph_flags & CLEANUP and not job.terminal
+            if is_pending_cleanup and job.number not in unstarted:
+                return rejections.cleaning_up(self.jobs[self._parents[job.number]])
         return None
 
     def _current_templates(
         self, path: set[int], reset: set[int], removed: set[int]
     ) -> dict[int, Template | None] | Rejection:
         """Choose the templates that a retry continues with. A pinned run must still find its steps there (rule 9.13)."""
-        templates, pinned = dict[int, Template | None](), set[int]()
-        remaining = (reset | {job.number for job in self.jobs.values() if not job.terminal}) - removed
+        templates: dict[int, Template | None] = {}
+        pinned: set[int] = set()
+        unfinished = {job.number for job in self.jobs.values() if not job.terminal}
+        remaining = (reset | unfinished) - removed
         find = cache(partial(template_rows.find, self._db))
         for number in sorted(remaining & self._infos.keys()):
-            if is_inherited := self._parents.get(number) in pinned and not self.jobs[number].called:
+            is_inherited = self._parents.get(number) in pinned and not self.jobs[number].called
+            if is_inherited:
                 pinned.add(number)
             if not self._steps[number] or not (is_inherited or number in path):
                 continue
@@ -207,7 +220,9 @@ class StoredGraph:
             templates[number] = None if is_inherited else current
             if is_inherited or (current and current.spec.pins_runs):
                 pinned.add(number)
-                defined = {node.key if node.step else name for node in current.spec.nodes} if current else set()
+                defined: set[str] = set()
+                if current:
+                    defined = {node.key if node.step else name for node in current.spec.nodes}
                 for step, job in self._steps[number].items():
                     if job in remaining and step not in defined:
                         message = f"template {name!r} no longer has the step {step!r}; restore it, or start a new run"
@@ -243,22 +258,24 @@ class StoredGraph:
 
     def _failures(self, parent: Job) -> Iterator[int]:
         """Yield the descendants to retry with a node, or inside it if it is still running."""
-        if parent.number in self._done:
+        if parent.number in self._done or parent.state is State.COMPLETED:
             return
         was_stopped = parent.state is State.CANCELLED or parent.timed_out or parent.cancel_requested
         was_stopped |= parent.finish_reason in (FinishReason.DEADLINE_EXCEEDED, FinishReason.SLOT_TIMEOUT)
-        for job in (
-            self.jobs[number] for number in self._children[parent.number] if parent.state is not State.COMPLETED
-        ):
+        for number in self._children[parent.number]:
+            job = self.jobs[number]
             is_failure = job.state in _UNSUCCESSFUL
             if job.number in self._names:
                 # Stopping the flow is not a failure of its optional steps, so they get to run too.
-                optional = self._infos[job.number].optional and not (was_stopped and job.state is not State.FAILED)
+                was_interrupted = was_stopped and job.state is not State.FAILED
+                optional = self._infos[job.number].optional and not was_interrupted
                 state = State.CANCELLED if job.cancel_requested and not job.terminal else job.state
-                is_failure = step_rules.Outcome(job.number, "", optional, state, job.finish_reason).counts_as_failed
+                outcome = step_rules.Outcome(job.number, "", optional, state, job.finish_reason)
+                is_failure = outcome.counts_as_failed
             if is_failure:
                 yield job.number
-            if is_failure if job.terminal else job.is_jobless:
+            may_contain_failures = is_failure if job.terminal else job.is_jobless
+            if may_contain_failures:
                 yield from self._failures(job)
 
     def _skipped_siblings(self, number: int) -> list[int]:
@@ -271,9 +288,10 @@ class StoredGraph:
     def _path(self, number: int) -> list[int]:
         """Return a node and the ancestors whose outcomes depend on it. A caller decides for itself."""
         path = [number]
-        while (
-            not self.jobs[path[-1]].called and (parent := self._parents.get(path[-1])) and self.jobs[parent].graph_flags
-        ):
+        while not self.jobs[path[-1]].called:
+            parent = self._parents.get(path[-1])
+            if not parent or not self.jobs[parent].graph_flags:
+                break
             path.append(parent)
         return path
 
@@ -284,7 +302,9 @@ class StoredGraph:
         return number in self._infos and self._kind(number) is StepKind.JOB and bool(self._infos[number].template)
 
     def _gate(self, job: Job) -> Gate:
-        return Gate(*self._infos[job.number].gate) if job.number in self._infos else job.gate or Gate()
+        if job.number in self._infos:
+            return Gate(*self._infos[job.number].gate)
+        return job.gate or Gate()
 
     def _keeps_old_result(self, number: int) -> bool:
         """Return whether a node would only repeat its result, from its children or from the steps that its handler saved."""
@@ -304,8 +324,10 @@ class StoredGraph:
 
 def _reachable(starts: Iterable[int], edges: defaultdict[int, list[int]]) -> set[int]:
     """Return the nodes at the end of one or more edges from the starts."""
-    reached, level = set[int](), set(starts)
-    while level := {target for source in level for target in edges[source]} - reached:
+    reached: set[int] = set()
+    level = set(starts)
+    while level:
+        level = {target for source in level for target in edges[source]} - reached
         reached |= level
     return reached
 
