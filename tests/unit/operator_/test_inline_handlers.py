@@ -16,6 +16,7 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.render import tokens
 from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, types_pb2, worker_service_pb2
+from tests.support.waiting import until
 from tests.unit.operator_.builders import pod
 from tests.unit.operator_.harness import NAMESPACE, make_scheduler
 
@@ -158,16 +159,24 @@ async def test_malformed_url_is_rejected_with_its_field(harness):
 
 
 async def test_resource_that_does_not_fit_in_the_pool_is_rejected_alone(harness, monkeypatch):
+    names = ("a", "b", "c", "huge", "d")
     write = harness.ctx.kube.apply
+    publish = harness.ctx.managed_pools.publish
+    arrived = set()
+
+    async def note_arrival(resource):
+        arrived.add(resource.key.name)
+        await publish(resource)
 
     async def limited(manifest):
-        await asyncio.sleep(0.1)  # The other resources arrive meanwhile, and share the next write.
+        # The first write lasts until the other resources have arrived, so that they share the next one.
+        await until(lambda: arrived, set(names))
         if "huge" in str(manifest):
             raise KubeError(500, "", "etcdserver: request is too large")
         return await write(manifest)
 
     monkeypatch.setattr(harness.ctx.kube, "apply", limited)
-    names = ("a", "b", "c", "huge", "d")
+    monkeypatch.setattr(harness.ctx.managed_pools, "publish", note_arrival)
     for name in names:
         harness.api.put(SCHEDULER, make_scheduler(name, jobTemplate={"pod": pod(name)}))
     await asyncio.gather(*(harness.work(model.Key(SCHEDULER, NAMESPACE, name)) for name in names))

@@ -344,11 +344,27 @@ async def test_deleting_a_template_leaves_a_run_that_does_not_need_its_pods(harn
     assert (await root(admin, flow_id)).state == types_pb2.JOB_STATE_COMPLETED
 
 
-async def test_events_report_an_outcome_and_a_retry_without_waiting_for_a_poll(harness, admin):
+async def test_events_report_an_outcome_and_a_retry_without_waiting_for_a_poll(harness, admin, monkeypatch):
     async def reason():
         await harness.settle()
         return outcome(harness)[0]
 
+    def is_succeeded_run_checked():
+        """Return whether the poller has handled the first response of the stream of retries."""
+        return is_watching_retries.is_set() and not events._changed and key in harness.reconciler.poller._checked_ms
+
+    async def watch_events(self, request):
+        async with contextlib.aclosing(real_watch_events(self, request)) as responses:
+            async for response in responses:
+                yield response
+                if not request.job_ids:
+                    is_watching_retries.set()
+
+    key = model.Key(RUN[0], NAMESPACE, RUN[1])
+    events = harness.reconciler.poller._events
+    is_watching_retries = asyncio.Event()
+    real_watch_events = type(admin).watch_events
+    monkeypatch.setattr(type(admin), "watch_events", watch_events)
     await put_template(harness)
     flow_id = await put_run(harness)
     # The operator's clock stands still, so a flow of this age is never due for a second periodic poll.
@@ -363,9 +379,9 @@ async def test_events_report_an_outcome_and_a_retry_without_waiting_for_a_poll(h
         await until(reason, "Running")
         await work(admin, COMPLETE)
         await until(reason, "Succeeded")
-        await until(lambda: not harness.reconciler.poller._events._streams)
-        await until(lambda: harness.link.calls.count("WatchEvents"), 2)
-        await asyncio.sleep(0.1)
+        await until(lambda: not events._streams)
+        await until(is_succeeded_run_checked)
+        assert harness.link.calls.count("WatchEvents") == 2
         tree = (await admin.get_flow(flow_service_pb2.GetFlowRequest(job_id=flow_id))).root
         await admin.retry_job(job_service_pb2.RetryJobRequest(job_id=tree.children[0].job.job_id))
         await until(reason, "Running")
