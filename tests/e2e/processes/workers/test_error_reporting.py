@@ -24,11 +24,15 @@ def save(record):
     with open("records.jsonl", "a") as file:
         print(json.dumps(record, default=str), file=file)
 
+released = set()
+
 @handler
 def succeed(job, args):
     logging.getLogger("shop").debug("connecting")
     logging.getLogger("shop").info("charged", extra={"order": 17})
-    if job.starts == 1:
+    # job.starts can exceed 1 in the first call, because a worker that is replacing a process returns prefetched jobs.
+    if job.id not in released:
+        released.add(job.id)
         raise Release
 
 @handler
