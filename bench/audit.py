@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 from collections import Counter, defaultdict
-from datetime import datetime
 from pathlib import Path
 from typing import Final
 
@@ -23,7 +22,6 @@ class AuditLog:
         self._partial_line = b""
         self._writes: dict[str, Counter[str]] = defaultdict(Counter)
         self._requests = Counter[str]()
-        self._last_at: dict[str, float] = {}
 
     def read(self) -> int:
         """Read new entries and return the number of writes among them."""
@@ -41,7 +39,6 @@ class AuditLog:
         self.read()
         self._requests.clear()
         self._writes.clear()
-        self._last_at.clear()
 
     def requests(self) -> Counter[str]:
         """Read new entries, and return the number of each kind of request, such as "get pods/log"."""
@@ -52,13 +49,6 @@ class AuditLog:
         """Return the write count of each object of a resource type, including subresources."""
         return Counter(self._writes[resource])
 
-    def last_at(self, resource: str) -> float:
-        """Return the Unix time of the last write to a resource type."""
-        return self._last_at[resource]
-
-    def total(self) -> int:
-        return sum(count.total() for count in self._writes.values())
-
     def _count(self, line: bytes) -> bool:
         event = json.loads(line)
         if event["user"]["username"] != self._account:
@@ -67,6 +57,4 @@ class AuditLog:
         self._requests[f"{event['verb']} {target['resource']}/{target.get('subresource', '')}".rstrip("/")] += 1
         if is_write := event["verb"] in _WRITES:
             self._writes[target["resource"]][target.get("name", "")] += 1
-            at = datetime.fromisoformat(event["stageTimestamp"]).timestamp()
-            self._last_at[target["resource"]] = max(self._last_at.get(target["resource"], 0.0), at)
         return is_write
