@@ -8,7 +8,7 @@ import pytest
 from tests.compatibility.interfaces import ROOT
 from tests.support.broker_process import BrokerProcess
 
-FIRST, SECOND, LAST = "88a466e", "b93a2b5", "63bc88ad"
+FIRST, SECOND, LAST = "88a466e", "b93a2b5", "69ed2db9"
 PACKAGES = ("broker", "common", "proto", "sdk")
 
 

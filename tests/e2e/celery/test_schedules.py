@@ -1,6 +1,7 @@
 """`beat_schedule` becomes schedulers that fire when Celery's own schedules would."""
 
 import json
+import os
 import random
 import time
 from datetime import UTC, datetime, timedelta
@@ -316,7 +317,7 @@ def test_a_worker_restores_only_the_entries_of_a_worker_that_has_gone(system):
     assert check(2) == unchanged | {"embedded": 9e6, "gone": 9e6, "released": 9e6}
 
 
-def test_a_deployment_of_0_5_without_beat_upgrades_with_no_missed_or_repeated_tick(tmp_path, journal):
+def test_a_released_deployment_without_beat_upgrades_with_no_missed_or_repeated_tick(tmp_path, journal):
     def ticks(seconds):
         jobs = system.anvil.queue("celery").jobs_sync(states=["completed"], limit=10_000)
         return sorted(job._job.tick_at_ms // 1_000 for job in jobs if job.scheduler == f"celery.shop:every-{seconds}")
@@ -325,13 +326,16 @@ def test_a_deployment_of_0_5_without_beat_upgrades_with_no_missed_or_repeated_ti
         count = len(notes(journal))
         wait_until(lambda: len(notes(journal)) >= count + 2)
 
-    released = {"PYTHONPATH": released_path(tmp_path, "0.5.0")}
+    version = os.environ.get("ANVILMQ_TEST_UPGRADE_FROM", "0.6.0")
+    released = {"PYTHONPATH": released_path(tmp_path, version)}
     schedule = {f"every-{n}": {"task": "record", "schedule": n, "args": [journal, n]} for n in (1, 5)}
     with System("anvilmq", tmp_path, released, beat_schedule=schedule) as system:
         with mock.patch.dict(system.environment, released):
             old = system.start_worker("-c", "1", "-n", "old@test")
         wait_until(lambda: ticks(5))
-        assert payloads(system, "shop")["every-1"]["in_workers"] is True
+        # Only since 0.6.0 does the payload name the worker that stored it.
+        marker = payloads(system, "shop")["every-1"]["in_workers"]
+        assert isinstance(marker, bool if version == "0.5.0" else str)
         stopped_at = time.time()
         system.broker.stop()
         del system.broker.settings["PYTHONPATH"]

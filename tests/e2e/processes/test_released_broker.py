@@ -1,35 +1,35 @@
-"""With the broker of version 0.5.0, each newer field, command and route works or says that it needs a newer broker."""
+"""With the broker of version 0.6.0, each newer field, command and route works or says that it needs a newer broker."""
 
-import json
+import asyncio
+import re
+from datetime import date
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
 from msgspec.structs import replace
 
-from anvilmq import Anvil, Graph, JobFailed, errors
-from anvilmq._transport.channel import Channel
-from anvilmq._transport.settings import Settings
-from anvilmq.graphs import AnyOf, Concurrency, Template, param
-from anvilmq_broker.gateway.features import SUPPORTED
-from anvilmq_operator import conditions
+from anvilmq import Graph, JobFailed, errors
+from anvilmq.admin import Admin
+from anvilmq.graphs import Concurrency, param
+from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.notices import Notices
-from anvilmq_operator.render import names
-from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
+from anvilmq_proto.v1.flow_service_pb2 import ListApprovalsRequest, ListApprovalsResponse
 from tests.compatibility import interfaces, released_brokers
 from tests.e2e.cli.commands import Commands
 from tests.e2e.kubernetes.resources import JOB
-from tests.e2e.kubernetes.upgrades import fields_0_6 as fields
 from tests.e2e.kubernetes.upgrades import manifests
+from tests.e2e.processes import pinned_broker
 from tests.e2e.processes.operator_ import pipeline_rig, runner_rig
-from tests.e2e.processes.operator_.runner_rig import WAIT
-from tests.support.api_server import ApiServer
-from tests.support.broker_process import BrokerProcess
+from tests.e2e.processes.operator_.pipeline_rig import active_step, handle_of, step
+from tests.e2e.processes.operator_.runner_rig import RUNNING, SOON, WAIT
+from tests.e2e.processes.pinned_broker import TOO_OLD, failed_run
 from tests.support.dashboard_site import api_client, http_client, text_of
-from tests.unit.operator_ import harness as operator
-from tests.unit.operator_.replicas import roll_out
-from tests.unit.operator_.runs import apply
+from tests.support.waiting import until
+from tests.unit.operator_.runs import apply, make_graph, poll, work
 
 rig, pipelines = runner_rig.rig, pipeline_rig.pipelines
-TOO_OLD = "needs a newer broker"
+server, app, harness = pinned_broker.server, pinned_broker.app, pinned_broker.harness
 
 
 @pytest.fixture(scope="module")
@@ -38,201 +38,189 @@ def broker(tmp_path_factory):
         yield process
 
 
-@pytest.fixture(scope="module")
-def server(broker):
-    with ApiServer(broker.url, "--log-url=https://logs.example.com/?job={job}") as process:
-        yield process
+@pytest.fixture
+def commands(broker, tmp_path):
+    return Commands(broker.url, tmp_path)
 
 
 @pytest.fixture
-async def app(broker):
-    async with Anvil(broker.url) as connected:
-        yield connected
+async def receiver(harness, tmp_path):
+    """Turn the operator's notices on, and provide the list of their bodies."""
+
+    async def receive(request):
+        bodies.append(await request.json())
+        return web.Response()
+
+    bodies = []
+    application = web.Application()
+    application.router.add_post("/", receive)
+    async with TestServer(application, host="127.0.0.1") as hook:
+        (tmp_path / "url").write_text(str(hook.make_url("/")))
+        ctx = harness.ctx
+        settings = replace(ctx.settings, notice_secret=str(tmp_path))
+        ctx.notices = Notices(settings, ctx.kube, ctx.brokers, ctx.clock, ctx.telemetry)
+        ctx.notices.observe(model.resource(model.BROKER, harness.api.get(model.BROKER, "default")))
+        yield bodies
 
 
-@pytest.fixture
-async def harness(broker, tmp_path):
-    """Provide an operator whose namespace has the released broker."""
-    channel = Channel(Settings(broker.url))
-    async with operator.running(tmp_path) as running:
-        running.link._loopback = channel
-        await running.broker_ready()
-        yield running
-        # The tests share the broker, so remove this operator's definitions from it.
-        for kind, _, name in reversed(list(running.api.objects)):
-            if kind in ("FlowTemplate", "JobScheduler"):
-                await running.delete(kind, name)
-                await running.settle()
-    await channel.close()
-
-
-async def failed_run(app, name):
-    """Store a template with the step `load`, and return a run in which that step has failed."""
-
-    @app.job(queue=name, max_attempts=1)
-    async def load(job, _args):
-        job.log("reading the file")
-        raise ValueError("no such file")
-
+async def start_two_gated_runs(app, name):
+    """Return a run that waits for the approval `review`, and one that waits for its slot."""
     graph = Graph()
-    graph.step("load", load.spec(None))
-    await app.store_template(name, graph, parameters={"day": "monday"})
-    async with app.worker():
-        run = await app.run_template(name)
-        with pytest.raises(JobFailed):
-            await run.result(timeout=WAIT)
-    return run
+    graph.signal("review")
+    graph.step("never", app.ref("unserved", "never").spec(None), when=param("level").is_in("high"))
+    await app.store_template(name, graph, parameters={"level": "low"}, concurrency=Concurrency(limit=1))
+    return await app.run_template(name), await app.run_template(name)
 
 
-def test_manifests_use_every_new_field_and_every_new_value_of_a_released_field():
-    new = manifests.new_fields(manifests.baseline(released_brokers.LAST), {*interfaces.crds()})
-    assert {"Broker/v1alpha1.spec.dashboard.api", "FlowTemplate/v1alpha1.spec.workspace.private"} <= new
-    assert sorted(new - manifests.used_fields(fields.ALL)) == []
-
-
-async def test_operator_applies_each_definition_or_names_the_broker(harness):
-    for expected, items in {"BrokerTooOld": fields.REFUSED, "Applied": [*fields.PIPELINE, *fields.HANDLERS]}.items():
-        for item in (item for item in items if item["kind"] in ("FlowTemplate", "JobScheduler")):
-            await apply(harness, item["kind"], item)
-            status = harness.status(item["kind"], item["metadata"]["name"])
-            assert (conditions.reason_of(status, "Ready"), status.get("warnings", [])) == (expected, []), status
-
-
-@pytest.mark.parametrize("field", fields.REFUSED_DASHBOARDS)
-async def test_operator_reports_a_field_that_the_released_dashboard_would_ignore(harness, field):
-    await harness.set_broker(**fields.dashboard(field)["spec"])
-    roll_out(harness, names.DASHBOARD)
-    assert (await harness.broker_status())["Stalled"].startswith(f"True/BrokerTooOld: spec.dashboard.{field}: ")
-
-
-async def test_template_warns_of_missing_notices_until_the_broker_is_upgraded(harness):
-    ctx = harness.ctx
-    ctx.notices = Notices(
-        replace(ctx.settings, notice_hosts=("localhost",)), ctx.kube, ctx.brokers, ctx.clock, ctx.telemetry
-    )
-    await apply(harness, "FlowTemplate", manifests.template("quiet", {"name": "only", "job": JOB}))
-    (warning,) = harness.status("FlowTemplate", "quiet")["warnings"]
-    assert warning.startswith("notices of failed runs that no FlowRun or JobScheduler started need a newer broker")
-    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.6.0", features=SUPPORTED)
-    await harness.broker_status()
-    await harness.settle()
-    assert harness.status("FlowTemplate", "quiet")["warnings"] == []
-
-
-async def test_private_workspaces_result_fields_and_chosen_names_work(pipelines, rig):
-    *templates, run = fields.PIPELINE
-    for template in templates:
-        spec = dict(template["spec"])
-        await pipelines.define(*spec.pop("steps"), name=template["metadata"]["name"], **spec)
-    claims, pods = {}, {}
-    async with pipelines.runner():
-        flow = await pipelines.start("week", json.dumps(run["spec"]["params"]))
-        for _ in range(6):
-            job = await pipelines.next_job()
-            step, spec = job["metadata"]["labels"]["anvilmq.io/step"], pipeline_rig.pod_spec(job)
-            variables = {item["name"]: item.get("value") for item in spec["containers"][0]["env"]}
-            volumes = [item["persistentVolumeClaim"] for item in spec["volumes"] if "persistentVolumeClaim" in item]
-            claim, pods[step] = volumes[0]["claimName"] if volumes else None, spec
-            if step == "write":
-                claims[claim] = variables["DAY"]
-            assert (claim is None) == (step in ("chosen", "report"))
-            messages = {"read": f"days={claims.get(claim)}\n", "chosen": "team=sales\nregion=eu\n"}
-            rig.complete(job, messages.get(step, ""))
-        assert await flow.result(timeout=WAIT) == fields.PIPELINE_RESULT
-    (container,) = pods["chosen"]["containers"]
-    assert container["image"] == run["spec"]["params"]["image"]
-    assert container["envFrom"] == [{"secretRef": {"name": "team-sales"}}, {"configMapRef": {"name": "team-sales"}}]
-    assert pods["chosen"]["nodeSelector"] == {"kubernetes.io/os": "linux"}
+def test_no_resource_has_a_new_field_that_the_broker_could_ignore():
+    assert manifests.new_fields(manifests.baseline(released_brokers.LAST), {*interfaces.crds()}) == set()
 
 
 async def test_sdk_refuses_each_newer_option(app):
-    job, plain, choice, selection = app.ref("unserved", "load"), Graph(), Graph(), Graph()
-    plain.step("a", job.spec(None))
-    first = choice.step("a", job.spec(None))
-    choice.step("b", job.spec(None), when=AnyOf(first.result.is_in(1), first.result.is_in(2)))
-    selection.step("a", job, {"name": param("alert")["name"]})
     run = await failed_run(app, "sdk")
     for call in (
-        lambda: app.store_template("refused", plain, concurrency=Concurrency(limit=1)),
-        lambda: app.store_template("refused", selection, parameters={"alert": dict}),
-        lambda: app.store_template("refused", choice),
-        lambda: app.add_flow(choice),
-        lambda: run.retry(done="load", result=1),
+        run.plan_retry,
+        lambda: run.retry(done=["load", "other"]),
+        lambda: app.run_template("sdk", at=date(2030, 12, 24)),
+        lambda: app.run_template("sdk", time_zone="Europe/Berlin"),
     ):
         with pytest.raises(errors.Unimplemented, match=TOO_OLD):
             await call()
     assert await run.state() == "failed"
 
-
-async def test_text_that_resembles_the_field_of_a_parameter_is_accepted(app):
-    graph = Graph()
-    graph.step("a", app.ref("unserved", "load").spec({"$(params.alert.key)": "$(params.alert.name)"}))
-    assert await app.store_template("text", graph, parameters={"alert": dict}, description="$(params.alert.name)")
+    await run.retry(done=["load"], result=7)
+    assert await run.result(timeout=WAIT) == {"load": 7}
 
 
-async def test_null_for_a_nested_parameter_fails_the_step(app):
-    inner, outer = Graph(), Graph()
-    inner.step("a", app.ref("unserved", "load"), param("day"))
-    outer.step("inner", Template("inner", {"day": None}))
-    await app.store_template("inner", inner, parameters={"day": "monday"})
-    with pytest.raises(JobFailed, match="day must be a string"):
-        await (await app.add_flow(outer)).result(timeout=WAIT)
-
-
-async def test_commands_work_or_name_the_broker(app, broker, tmp_path):
-    run, commands = await failed_run(app, "commands"), Commands(broker.url, tmp_path)
+async def test_commands_that_need_a_newer_broker_name_it(app, commands):
+    run = await failed_run(app, "commands")
     for line, subject in {
-        f"flow retry {run.id} --done load --result 1": "marking a step as done",
-        "flow run commands --at 2019-12-24": "setting a run's time or time zone",
-        "flow list --since 1h": "listing flows by time",
-        "flow list --before 1h": "listing flows by time",
+        f"flow retry {run.id} --dry-run": "a dry run of a retry",
+        f"flow retry {run.id} --done load --done other": "marking several steps as done",
+        "flow run commands --at 2030-12-24 --time-zone Europe/Berlin": "setting a run's time or time zone",
     }.items():
         result = commands.run(*line.split())
         assert result.code == 4, result
         assert f"{subject} {TOO_OLD}" in result.err, result
-    assert "commands" in commands.run("flow", "get", run.id).out
+    assert await run.state() == "failed"
     assert commands.run("flow", "retry", run.id, "--from=load").code == 0
-    assert commands.run("flow", "list", "--state=running", "--template=commands", "--output=name").out == f"{run.id}\n"
 
 
-async def test_each_route_of_the_http_api_works(app, server):
+def test_doctor_names_the_features_that_no_command_can_refuse(commands):
+    output = commands.run("doctor").out
+    assert "notices of failed backfills" in output
+    assert "runs that wait for a slot need a newer broker" in output
+
+
+async def test_decision_checks_the_start_time_of_its_step(app, commands):
+    first, _ = await start_two_gated_runs(app, "gated")
+    (approval,) = (await app.client.call(ListApprovalsResponse, ListApprovalsRequest(job_id=first.id))).approvals
+    outdated = commands.run("flow", "reject", first.id, f"--if-started-at={approval.started_at_ms - 1}")
+    assert "retried" in outdated.err, outdated
+    current = commands.run("flow", "approve", first.id, f"--if-started-at={approval.started_at_ms}")
+    assert current.out == "review approved\n", current
+
+
+async def test_attempt_that_times_out_in_a_limited_run_fails_as_a_timeout(app):
+    @app.job(queue="late", max_attempts=1, attempt_timeout="200ms")
+    async def hang(_job, _args):
+        await asyncio.Event().wait()
+
     graph = Graph()
-    graph.signal("approve")
-    graph.step("never", app.ref("hooks", "never"), when=param("level").is_in("high"))
-    await app.store_template("hook", graph, parameters={"alert": dict, "level": "low"})
-    await app.schedule("hook", app.ref("hooks", "tick").spec(None), every="1h", suspended=True)
+    graph.step("hang", hang.spec(None))
+    await app.store_template("late", graph, concurrency=Concurrency(limit=1))
+    async with app.worker():
+        run = await app.run_template("late")
+        with pytest.raises(JobFailed):
+            await run.result(timeout=WAIT)
+    (job,) = await app.queue("late").jobs(states=["failed"], name="hang")
+    assert job.finish_reason == "attempt_timeout"
+
+
+async def test_each_new_part_of_the_http_api_works(app, server):
+    graph = Graph()
+    graph.step("build", app.ref("hooks", "build"), param("event"))
+    await app.store_template("hook", graph, parameters={"event": str})
+    first, second = await start_two_gated_runs(app, "http")
     async with api_client(server.url) as api:
-        for path in ("queues/hooks/jobs/add?", "schedulers/hook/runs?", "templates/hook/runs?body=alert&"):
-            first, second = [(await api.post(f"{path}key=body", json={"a": 1})).json() for _ in range(2)]
-            assert (first["existing"], second) == (False, first | {"existing": True})
-        assert (await api.post(f"jobs/{first['id']}/signals/approve", json="yes")).status_code == 202
-        job = (await api.get(f"jobs/{first['id']}?wait=30s")).json()
-        assert (job["state"], job["result"]["approve"]) == ("completed", "yes")
+        headers = {"x-github-event": "push"}
+        run = (await api.post("templates/hook/runs?header.event=X-GitHub-Event", headers=headers)).json()
+        assert (await app.queue("hooks").jobs(states=["waiting"]))[0].payload == "push"
+        for job_id, reason in {run["id"]: "no_worker", first.id: "approval", second.id: "slot"}.items():
+            assert (await api.get(f"jobs/{job_id}")).json()["waiting"]["reason"] == reason
+        response = await api.post(f"jobs/{first.id}/rejections/review?reason=not+today")
+        assert response.json() == {"id": first.id, "existing": False}
+        assert "not today" in (await api.get(f"jobs/{first.id}?wait=60s")).json()["error"]["message"]
 
 
 async def test_dashboard_pages_work_or_name_the_broker(app, server):
     run = await failed_run(app, "pages")
+    _, waiting = await start_two_gated_runs(app, "line")
     async with http_client(server.url) as http:
-        for path in (f"/flows/{run.id}", f"/flows/{run.id}/log"):
-            page = await http.get(path, follow_redirects=True)
-            assert "reading the file" in page.text
-            assert "https://logs.example.com/?job=" in page.text
-        assert (await http.get("/flows?state=running")).status_code == 200
-        assert "did not record" in text_of(await http.post(f"/edit/run?name=pages&flow={run.id}"))
-        assert TOO_OLD in text_of(await http.get("/flows?after=2020-01-01T00:00"))
-        assert TOO_OLD in text_of(await http.post(f"/save/done?flow={run.id}&id=load"))
+        page = await http.get(f"/flows/{run.id}")
+        assert "reading the file" in page.text
+        assert "slot" in text_of(await http.get(f"/flows/{waiting.id}"))
+        assert "too old to repeat a run's time" in text_of(await http.post(f"/edit/run?name=pages&flow={run.id}"))
+        assert "will run again" in text_of(await http.post(f"/actions/retry-flow?id={run.id}"))
+        (dialog,) = set(re.findall(r"/edit/done\?id=\w+", page.text))
+        assert (await http.post(dialog)).status_code == 200
+        await http.post(f"{dialog.replace('/edit/', '/save/')}&flow={run.id}")
+    assert await run.state() == "completed"
+
+
+async def test_step_of_a_nested_template_waits_for_the_terminating_pod_of_its_dependency(pipelines, rig):
+    inner = await pipelines.define(step("migrate"), step("restore", "migrate", runIf="Finished"))
+    outer = await pipelines.define({"name": "inner", "template": {"name": inner}})
+    async with pipelines.runner():
+        run = await pipelines.start(outer)
+        first = await pipelines.next_job()
+        rig.set_pod(first, "Running", RUNNING, deletionTimestamp=SOON)
+    await handle_of(rig, first).cancel()
+    queue = rig.app.queue(f"flowtemplate-{inner}")
+    await queue.pause()
+    async with pipelines.runner():
+        await until(lambda: not rig.jobs())
+        await queue.resume()
+        await rig.until_blocked(await active_step(pipelines, run, "restore"), "PodTerminating")
+        assert not rig.jobs()
+        rig.set_pod(first, "Failed", {"terminated": {"exitCode": 137}}, deletionTimestamp=SOON)
+        assert (await pipelines.complete_next())["metadata"]["labels"]["anvilmq.io/step"] == "restore"
+
+
+async def test_template_gets_the_new_warnings(harness):
+    job = JOB | {"data": {"day": "{{inputs.parameters.day}}"}}
+    await apply(harness, "FlowTemplate", manifests.template("ported", {"name": "only", "job": job}))
+    status = harness.status("FlowTemplate", "ported")
+    assert conditions.reason_of(status, "Ready") == "Applied"
+    (warning,) = status["warnings"]
+    assert "{{inputs.parameters.day}}" in warning
+
+
+async def test_waiting_flow_run_names_the_holder_of_its_slot(harness):
+    template = make_graph([{"name": "load", "job": JOB | {"queue": "unserved"}}]) | {"metadata": {"name": "serial"}}
+    template["spec"]["concurrency"] = {"limit": 1}
+    await apply(harness, "FlowTemplate", template)
+    for name in ("holder", "run-1"):
+        await apply(harness, "FlowRun", {"metadata": {"name": name}, "spec": {"templateRef": {"name": "serial"}}})
+    assert "FlowRun holder" in (await poll(harness))["message"]
+
+
+async def test_notices_name_a_failed_step_and_work_that_never_starts(harness, receiver):
+    await apply(harness, "FlowTemplate", make_graph([{"name": "load", "job": JOB}]))
+    await apply(harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": {"templateRef": {"name": "import"}}})
+    await work(Admin(harness.link._loopback), {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True})
+    await poll(harness)
+    await harness.ctx.notices.send("shop")
+    await harness.settle()
+    assert "failed at step `load`" in receiver[-1]["text"]
+
+    spec = {"schedule": "@manual", "flow": {"templateRef": {"name": "misspelled"}}}
+    await apply(harness, "JobScheduler", {"metadata": {"name": "daily"}, "spec": spec})
+    harness.clock.advance(6 * 60_000)
+    await harness.ctx.notices.send("shop")
+    changes = [(change["name"], change["reason"]) for change in receiver[-1]["changes"]]
+    assert changes == [("daily", "TemplateNotReady")]
 
 
 def test_upgrade_is_undone_by_starting_the_released_broker_from_its_backup(tmp_path):
-    def run(process, line):
-        result = Commands(process.url, tmp_path).run(*line.split())
-        assert result.code == 0, result
-        return result.out.strip()
-
-    with released_brokers.process(released_brokers.LAST, tmp_path) as earlier:
-        kept, backup = run(earlier, "add reports announce"), run(earlier, "admin backup -q")
-    with BrokerProcess(tmp_path) as later:
-        run(later, "add reports announce")
-    earlier.settings |= {"ANVILMQ_DATA_DIR": str(tmp_path / "restored"), "ANVILMQ_RESTORE_FROM": backup}
-    with earlier:
-        assert run(earlier, "job list --queue reports --output name") == kept
+    pinned_broker.assert_upgrade_can_be_undone(released_brokers.LAST, tmp_path)

@@ -1,4 +1,4 @@
-"""Manifests that together use every field that is newer than version 0.5.0."""
+"""Manifests that together use every field that version 0.6.0 added."""
 
 from tests.e2e.kubernetes import pools
 from tests.e2e.kubernetes.resources import JOB, broker, run, scheduler

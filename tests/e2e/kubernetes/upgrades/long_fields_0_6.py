@@ -1,6 +1,6 @@
-"""On a broker of version 0.5.0, each newer field either works or says that it needs a newer broker.
+"""On a broker of version 0.5.0, each field of 0.6.0 either works or says that it needs a newer broker.
 
-Run this with `make upgrade-pinned-broker`. tests/e2e/processes/test_released_broker.py covers the commands and the HTTP
+Run this with `make upgrade-pinned-earlier`. tests/e2e/processes/long_broker_0_5.py covers the commands and the HTTP
 API, and checks that the manifests use every new field.
 """
 
