@@ -85,18 +85,12 @@ e2e-local: $(STAMP) ## Test `anvilmq try` and `anvilmq dev -f` on real container
 e2e-cluster: $(STAMP) ## Test the operator and chart on kind, with Helm, Kustomize and Argo CD (needs a rootful container engine)
 	@PYTHONSAFEPATH= PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m tests.e2e.kubernetes $(ARGS)
 
-##@ campaigns: Long campaigns and other tests
-
-released-behaviour: ## Run e2e-behaviour for every release
-	@$(MAKE) e2e-behaviour RELEASE=all
+##@ campaigns: Long campaigns and other tests (CONTRIBUTING.md lists the variables that enlarge a test)
 
 extras: $(STAMP) ## Install each extra alone with its oldest and newest dependencies, and run its example
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.seaweedfs
 	@$(PYTEST) tests/e2e/extras $(ARGS)
-
-celery-oldest: ## Run e2e-celery on the oldest supported version of Celery
-	@ANVILMQ_TEST_CELERY=5.3.0 $(MAKE) e2e-celery
 
 celery-versions: ## Run e2e-celery on each supported minor version of Celery
 	@for version in 5.3.0 5.4.0 5.5.3 5.6.3 5.7.0; do ANVILMQ_TEST_CELERY=$$version $(MAKE) e2e-celery || exit; done
@@ -105,9 +99,6 @@ celery-cluster: $(STAMP) ## Run a Django project's Celery tasks on a WorkerPool 
 	@$(UV) pip install --quiet --python-version=3.13 --target build/celery-packages \
 		celery==5.7.0 django-celery-beat==2.9.0 django-celery-results==2.6.0 sentry-sdk
 	@$(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/long_celery.py $(ARGS)"
-
-celery-oracle: ## Compare 200 generated schedule entries with celery beat on Redis (e2e-celery compares 21)
-	@ANVILMQ_TEST_ENTRIES=200 $(MAKE) e2e-celery ARGS="-n0 -o python_files=test_beat_oracle.py $(ARGS)"
 
 celery-restarts: ## Restart a Celery worker 50 times with SIGHUP beside a busy core (e2e-celery restarts it once)
 	@$(MAKE) e2e-celery ARGS="-n0 -o python_files=long_restarts.py $(ARGS)"
@@ -122,15 +113,6 @@ simulation: $(STAMP) ## Simulate 5,000 histories that mix every feature, 50 of t
 cluster-campaign: $(STAMP) ## Run 60 random histories of the operator and the runner on a control plane (installed with micromamba)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.e2e.campaign $(ARGS)
 
-power-cuts: $(STAMP) ## Simulate 1,000 power cuts
-	@POWER_CUTS=1000 $(BIN)/pytest tests/e2e/disk -k lose_no
-
-salvage-campaign: $(STAMP) ## Damage, salvage, restore and run a database 1,000 times (make test runs 16 trials)
-	@ANVILMQ_TEST_DAMAGE_TRIALS=1000 $(BIN)/pytest -s tests/unit/backup/test_damage_campaign.py $(ARGS)
-
-simulated-year: $(STAMP) ## Create and delete queues, schedulers and templates daily for a simulated year (make test runs 36 days)
-	@ANVILMQ_TEST_DAYS=365 $(BIN)/pytest -s tests/unit/conformance/test_long_life.py $(ARGS)
-
 soak: $(STAMP) ## Check exact delivery and resource use for 20 minutes
 	@PYTHONSAFEPATH= $(BIN)/python -m bench soak $(ARGS)
 
@@ -143,12 +125,6 @@ outbox-mysql: $(STAMP) ## Run the outbox tests on MySQL (installed with micromam
 	@ANVILMQ_TEST_OUTBOX=mysql PYTHONPATH=build/mysql-packages \
 		$(BIN)/pytest tests/unit/sdk/test_outbox.py tests/e2e/mysql/long_outbox.py $(ARGS)
 
-failovers: ## Kill, freeze or isolate the leader of three replicas 100 times (needs root)
-	@ANVILMQ_TEST_FAILOVERS=100 $(MAKE) e2e-failover JOBS=0 ARGS="-s -k test_leader_faults $(ARGS)"
-
-kill-http: $(STAMP) ## Send 5,000 requests to the HTTP API across 50 kills of its server and the broker (e2e-processes sends 300)
-	@ANVILMQ_TEST_REQUESTS=5000 $(BIN)/pytest -s tests/e2e/processes/test_http_api.py -k across_kills $(ARGS)
-
 openapi: $(STAMP) ## Check the HTTP API against its description with Schemathesis
 	@$(BIN)/uv venv --quiet --allow-existing --python=$(BIN)/python build/schemathesis
 	@$(BIN)/uv pip install --quiet --python=build/schemathesis/bin/python 'schemathesis==4.*'
@@ -159,12 +135,6 @@ http-clients: $(STAMP) ## Call the HTTP API from curl, wget and Java, with and w
 	@$(BIN)/pytest tests/e2e/openapi/long_clients.py tests/unit/dashboard/test_api.py $(ARGS)
 	@PYTHONPATH="$(CURDIR)/build/uvicorn-standard" $(BIN)/pytest tests/e2e/openapi/long_clients.py tests/unit/dashboard/test_api.py $(ARGS)
 
-kill-workflows: $(STAMP) ## Check saved steps, signals and clean-up steps across 300 kills
-	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/durable/test_durable_kills.py tests/e2e/processes/durable/test_cleanup_kills.py $(ARGS)
-
-kill-messages: $(STAMP) ## Check messages across 300 kills (ANVILMQ_TEST_DATABASES=postgres for PostgreSQL)
-	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/durable/test_message_kills.py $(ARGS)
-
 compare-temporal: $(STAMP) ## Run the same deployment, rollback and cancellation on Temporal (installed with micromamba) and on AnvilMQ
 	@$(UV) pip install --quiet --no-deps --target build/temporal-packages temporalio==1.38.0 nexus-rpc==1.6.0
 	@PYTHONPATH=build/temporal-packages $(BIN)/pytest tests/e2e/temporal $(ARGS)
@@ -172,18 +142,6 @@ compare-temporal: $(STAMP) ## Run the same deployment, rollback and cancellation
 compare-dbos: $(STAMP) ## Run the same workflows on DBOS and on AnvilMQ across a killed worker
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@$(BIN)/pytest tests/e2e/dbos $(ARGS)
-
-durable-oracle: $(STAMP) ## Compare 1,000 generated durable handlers with plain Python (make test compares 30)
-	@ANVILMQ_ORACLE_RUNS=1000 $(BIN)/pytest tests/unit/sdk/durable/test_durable_oracle.py $(ARGS)
-
-kill-groups: $(STAMP) ## Check group order and limits across 300 kills of the engine
-	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/test_group_kills.py $(ARGS)
-
-e2e-backlog: ## Copy 100,000 jobs from BullMQ across an interruption (e2e-node copies 4,000)
-	@COPY_JOBS=100000 $(MAKE) --no-print-directory e2e-node ARGS="-k 'backlog_copy and interruption' -rP"
-
-e2e-bullmq-long: ## Compare 10 times as many generated cases with BullMQ, and measure the getters with 100,000 jobs
-	@DIFFERENTIAL_SCALE=10 GETTER_JOBS=100000 $(MAKE) --no-print-directory e2e-node ARGS="-k 'both_sides or getters_transfer'"
 
 e2e-bullmq-programs: ## Compare 300 random programs with BullMQ, starting at a new seed or at SEED
 	@DIFFERENTIAL_PROGRAMS=300 DIFFERENTIAL_SEED=$(or $(SEED),$$(date +%s)) \
@@ -215,9 +173,6 @@ releases: ## Release ten upgrades with Argo CD and with Helm, then fail, overlap
 	@$(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/argocd/long_release.py tests/e2e/kubernetes/argocd/long_actions.py \
 		tests/e2e/kubernetes/long_helm_release.py tests/e2e/kubernetes/long_template_deletion.py $(ARGS)"
 
-pinned-runs: ## Edit a FlowTemplate 30 times during a pinned run on a kind cluster (e2e-cluster makes 3 edits)
-	@ANVILMQ_TEST_EDITS=30 $(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/test_pinned_runs.py $(ARGS)"
-
 pipeline-faults: ## Run a pipeline of pods under each fault, and results at their limits, on a kind cluster
 	@$(MAKE) e2e-cluster ARGS="--dist=worksteal tests/e2e/kubernetes/long_pipeline_faults.py $(ARGS)"
 
@@ -238,21 +193,21 @@ webhooks: $(STAMP) ## Start a pipeline from Alertmanager (unpacked from Debian),
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.alertmanager
 	@$(MAKE) e2e-cluster ARGS="-rP tests/e2e/kubernetes/long_webhooks.py $(ARGS)"
 
-pod-disruptions: ## Disrupt 50 running pod jobs on a kind cluster (e2e-cluster uses 4)
-	@ANVILMQ_TEST_POD_JOBS=50 $(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/test_pool_disruptions.py $(ARGS)"
-
 restores: ## Restore a backup with a hold, and salvage a damaged volume, on a kind cluster
 	@$(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/long_restores.py $(ARGS)"
 
 upgrade-import: ## Upgrade a namespace whose CronJobs were imported with b93a2b5
 	@ANVILMQ_TEST_RELEASE=b93a2b5 $(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/long_import_upgrade.py $(ARGS)"
 
-upgrade-pinned-broker: $(STAMP) ## Upgrade the chart while the broker stays on 0.5.0, and use each newer field and command with it
+upgrade-pinned-broker: $(STAMP) ## Upgrade the chart while the broker stays on 0.6.0, and use each newer field and command with it
 	@$(BIN)/pytest tests/e2e/processes/test_released_broker.py
+	@ANVILMQ_TEST_RELEASE=69ed2db9 $(MAKE) e2e-cluster \
+		ARGS="$(addprefix tests/e2e/kubernetes/upgrades/,long_pinned_broker.py long_fields_0_7.py) $(ARGS)"
+
+upgrade-pinned-earlier: $(STAMP) ## Do the same with brokers on 0.5.0 and 0.4.0, and the fields and commands of the next release
+	@$(BIN)/pytest tests/e2e/processes/long_broker_0_5.py
 	@ANVILMQ_TEST_RELEASE=63bc88ad $(MAKE) e2e-cluster \
 		ARGS="$(addprefix tests/e2e/kubernetes/upgrades/,long_pinned_broker.py long_fields_0_6.py) $(ARGS)"
-
-upgrade-pinned-earlier: ## Do the same with a broker on 0.4.0, and the fields and commands of 0.5.0
 	@ANVILMQ_TEST_RELEASE=0bd1a236 $(MAKE) e2e-cluster \
 		ARGS="$(addprefix tests/e2e/kubernetes/upgrades/,long_pinned_broker.py long_fields_0_5.py) $(ARGS)"
 

@@ -1,7 +1,7 @@
 """Compares schedulers with real beat on Redis, through an outage of the workers and a rollout.
 
 Beat and the broker tick at different moments, so the comparison uses facts that do not depend on those moments or on the
-machine's speed. `make celery-oracle` runs 200 entries with the production timers.
+machine's speed. `ANVILMQ_TEST_ENTRIES=200` runs 200 entries with the production timers.
 """
 
 import json

@@ -6,7 +6,7 @@ import pytest
 
 from tests.e2e.node.commands import run
 
-# `make e2e-backlog` raises COPY_JOBS.
+# A long run sets COPY_JOBS to 100,000.
 TIMEOUT = 900 if "COPY_JOBS" in os.environ else 280
 
 

@@ -10,7 +10,7 @@ from tests.support.broker_process import BrokerProcess
 
 PACKAGES = ("bullmq", "bullmq5")
 LONG_TIMEOUT = 900
-"""Leaves time for the larger runs of `make e2e-bullmq-long`."""
+"""Leaves time for the larger runs that DIFFERENTIAL_SCALE selects."""
 BULLMQ = Peer(
     "bullmq",
     (

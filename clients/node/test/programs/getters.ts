@@ -6,7 +6,7 @@ import { FlowProducer, type Job, Queue, Worker } from "@anvilmq/client/bullmq";
 import * as groupmq from "@anvilmq/client/groupmq";
 import { closeAfter, range, startProxy, until } from "../support";
 
-/** `make e2e-bullmq-long` raises this to 100,000. The default exceeds what the broker examines for one request. */
+/** A long run sets this to 100,000. The default exceeds what the broker examines for one request. */
 const JOBS = Number(process.env.GETTER_JOBS ?? 12_000);
 const FINISHED = Math.min(JOBS / 20, 2000);
 const HOUR = 3_600_000;
