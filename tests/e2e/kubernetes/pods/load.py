@@ -21,7 +21,7 @@ from anvilmq_cli.connections import Connection, open_admin
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
 PRODUCERS = 4
-PAUSE_S = 0.02
+PAUSE_S = 0.1
 ADD_TIMEOUT = "2m"
 """The timeout is longer than any outage, so the slowest add measures the outage."""
 TERMINAL_STATES = ("completed", "failed", "cancelled")

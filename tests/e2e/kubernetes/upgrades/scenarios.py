@@ -288,8 +288,11 @@ def failed_run(kubectl):
 def held_job(kubectl):
     """A strict job that the released worker holds stays held, and finishes its only attempt on a fixed worker."""
 
-    def is_held(job):
-        return job.state == JOB_STATE_DELAYED and "failed before it reached 'reserve'" in job.blocked.message
+    def if_held():
+        """Return the job if it is held. Its attempt must come from this read, because it may start again at once."""
+        job = pools.stored(app, refund)
+        is_held = job.state == JOB_STATE_DELAYED and "failed before it reached 'reserve'" in job.blocked.message
+        return job if is_held else None
 
     def promote():
         with suppress(errors.FailedPrecondition):  # A held job also starts by itself from time to time.
@@ -300,17 +303,16 @@ def held_job(kubectl):
         wait_until(lambda: pools.stored(app, refund).state == JOB_STATE_DELAYED, "the refund sleeps")
         kubectl("exec", examples.WORKER, "--", "touch", "/tmp/broken")
         refund.promote_sync()
-        wait_until(lambda: is_held(pools.stored(app, refund)), "the refund is held")
-        attempt = pools.stored(app, refund).attempt
+        attempt = wait_until(if_held, "the refund is held").attempt
 
         yield
 
-        wait_until(lambda: is_held(pools.stored(app, refund)), "the refund is still held")
+        wait_until(if_held, "the refund is still held")
         holds = len(logged(kubectl, "breaking"))
         promote()
         wait_until(lambda: len(logged(kubectl, "breaking")) > holds, "the released worker tries the refund again")
-        wait_until(lambda: is_held(pools.stored(app, refund)), "the refund is held again")
-        assert (pools.stored(app, refund).attempt, logged(kubectl, "reserving")) == (attempt, [refund.id])
+        assert wait_until(if_held, "the refund is held again").attempt == attempt
+        assert logged(kubectl, "reserving") == [refund.id]
 
         yield
 
