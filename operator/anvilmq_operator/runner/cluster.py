@@ -33,6 +33,8 @@ POOL_INTERVAL_S: Final = 0.25
 _JOBS_PER_PACE: Final = 120
 _WATCH_S: Final = 300
 _MAX_WARNING_AGE_S: Final = 60.0
+_START_WARNINGS: Final = "type=Warning,reason!=BackoffLimitExceeded,reason!=PodFailurePolicy,reason!=DeadlineExceeded"
+"""Omits the Event that each failed Job leaves. It explains no slow start, and their number grows with a loop."""
 _METADATA_ONLY: Final = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
 _WATCHED: Final = {
     "Job": ("/apis/batch/v1", "jobs", "application/json"),
@@ -189,7 +191,7 @@ class Cluster:
         async def read() -> None:
             # Kubernetes has no index or cache for Events, and a long loop leaves tens of thousands of them.
             if (started_at := self.now()) >= self._warnings_due_at:
-                listing = self.kube.list("Event", self.pool.namespace, field_selector="type=Warning")
+                listing = self.kube.list("Event", self.pool.namespace, field_selector=_START_WARNINGS)
                 try:
                     self._warned = {event["involvedObject"].get("uid", "") async for event in listing}
                 except KubeError as error:

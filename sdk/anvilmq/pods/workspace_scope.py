@@ -79,6 +79,9 @@ def _declaration(handler: Handler, node_id: str, live: Live, given: bytes) -> De
     )
     if workspace is None:
         return None
+    if not PARAMETER.search(workspace.size):
+        # Each pod gets here, and the parameters can hold every item of its loop.
+        return Declaration(node_id, workspace, live)
     values = {param.name: param.default for param in spec.params} | msgspec.json.decode(given or b"{}")
     size = PARAMETER.sub(lambda match: str(values.get(match[1], match[0])), workspace.size)
     return Declaration(node_id, replace(workspace, size=size), live)

@@ -214,7 +214,10 @@ async def test_pods_that_start_slowly_share_a_list_of_warnings(rig, monkeypatch)
     async with rig.runner():
         for handle in [await rig.add(None) for _ in range(3)]:
             await rig.until_blocked(handle, "PodNotStarting")
-    assert set(selectors) == {"type=Warning"}
+    # Each failed item of a loop leaves one of these Events, so the list would otherwise grow with the loop.
+    assert set(selectors) == {
+        "type=Warning,reason!=BackoffLimitExceeded,reason!=PodFailurePolicy,reason!=DeadlineExceeded"
+    }
 
 
 async def test_copied_log_confirms_the_last_line(rig, no_checks):
