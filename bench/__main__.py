@@ -28,6 +28,7 @@ _BENCHMARKS = [
     "long_calls",
     "many_queues",
     "many_templates",
+    "job_names",
     "scheduler_burst",
     "celery_tasks",
     "celery_workers",

@@ -2,7 +2,7 @@
 
 The operator, the broker and the runner are local processes. So are etcd, the API server and the controller manager,
 which are installed with micromamba. The kubelet is simulated. Requests are counted in the API server's audit log.
-A loop fails unless its FlowRun succeeds and each item runs exactly once.
+A loop fails unless its FlowRun succeeds and each item runs exactly once, or once per attempt if it fails.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _PEAK: Final = Column("peak_mib", "peak RSS, MiB")
 _SCENARIOS: Final = {
     "loop": _Scenario(
         scenarios.loop,
-        "Runner, a loop of {items:,} pods, {parallelism} at a time",
+        "Runner, a loop of {items:,} items, {parallelism} at a time, {failing_percent}% failing{with_workspace}",
         "Requests per pod",
         [
             Column("requests", "requests per pod", 2),
@@ -78,6 +78,8 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     add("--pod-seconds", type=float, default=2, help="run time of each pod of the loop (default 2)")
     add("--restart", action="store_true", help="restart the runner halfway through the loop")
     add("--workspace", action="store_true", help="give the loop a workspace")
+    add("--failing-percent", type=int, choices=range(101), metavar="N", default=0, help="items that fail (default 0)")
+    add("--attempts", type=int, default=1, help="attempts of each item that fails (default 1)")
     add("--result-from", action="store_true", help="read the result of each item from its log")
     # Watches and silent log streams are reopened about every five minutes, so the default includes that cost.
     add("--quiet-seconds", type=float, default=320, help="time for which quiet pods are measured (default 320)")
@@ -104,7 +106,7 @@ def _compare(name: str, options: argparse.Namespace) -> list[report.Result]:
             runs[version].append(scenario.measure(system, options))
     cases = {version: report.Case(version, [one.figures for one in own]) for version, own in runs.items()}
     ratios = report.baseline_ratios(cases["AnvilMQ"], cases.get("baseline"), _cpu_columns(scenario))
-    title = scenario.title.format_map(vars(options))
+    title = scenario.title.format(**vars(options), with_workspace=", with a workspace" if options.workspace else "")
     return [report.Result(NAME, title, scenario.columns, list(cases.values()), ratios), _breakdown(scenario, runs)]
 
 

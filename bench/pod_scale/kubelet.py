@@ -1,4 +1,7 @@
-"""The benchmark's node. A pod waits for the number of seconds in its variable SECONDS, and prints its variable ITEM."""
+"""The benchmark's node. A pod waits for the number of seconds in its variable SECONDS, and prints its variable ITEM.
+
+It then fails if that item is one of `Kubelet.failing`.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,8 @@ class Kubelet(Node):
     Attributes:
         starts: The number of pods that were started for each item.
         logs_read: The items whose log has been read to its end.
-        succeeded: The number of pods that have succeeded.
+        failing: The items whose pods fail.
+        exited: The number of pods that have exited by themselves.
         finished_jobs: The Jobs whose pod has exited, and that are not being deleted yet.
         peak_finished_jobs: The largest size of `finished_jobs` so far.
     """
@@ -33,7 +37,8 @@ class Kubelet(Node):
         super().__init__(plane, NAMESPACE, NODE)
         self.starts = Counter[str]()
         self.logs_read = set[str]()
-        self.succeeded = 0
+        self.failing = set[str]()
+        self.exited = 0
         self.finished_jobs = set[str]()
         self.peak_finished_jobs = 0
         self._deleted_jobs = set[str]()
@@ -57,7 +62,8 @@ class Kubelet(Node):
 
     def choose_program(self, pod: Object) -> Program:
         environment = variables(pod)
-        return Program(float(environment["SECONDS"]), environment["ITEM"])
+        item = environment["ITEM"]
+        return Program(float(environment["SECONDS"]), item, exit_code=1 if item in self.failing else 0)
 
     def on_start(self, container: Container) -> None:
         self.starts[container.program.output] += 1
@@ -67,8 +73,8 @@ class Kubelet(Node):
         if job not in self._deleted_jobs:
             self.finished_jobs.add(job)
             self.peak_finished_jobs = max(self.peak_finished_jobs, len(self.finished_jobs))
-        if container.exit_code == 0:
-            self.succeeded += 1
+        if container.exit_code is not None:
+            self.exited += 1
 
     def on_log_read(self, container: Container) -> None:
         self.logs_read.add(container.program.output)

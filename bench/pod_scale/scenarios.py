@@ -19,6 +19,7 @@ _TEMPLATE: Final = "flowtemplate/example"
 _RUN: Final = "flowrun/example"
 _KEPT_JOBS: Final = 3
 """The number of succeeded Jobs that the default podHistory keeps."""
+_KEPT_FAILED_JOBS: Final = 1
 _SETTLE_S: Final = 10.0
 _DAY_S: Final = 86_400
 
@@ -34,32 +35,39 @@ def loop(system: Installation, options: argparse.Namespace) -> Measurement:
     """Measure the runner from the creation of a loop until it has cleaned up the last Job."""
     kubelet, runner, items = system.kubelet, system.runner, options.items
     job = {"pod": _pod("$(item)", options.pod_seconds)} | ({"resultFrom": "LastLine"} if options.result_from else {})
+    kubelet.failing = _evenly_spaced(items, options.failing_percent)
+    expected = Counter({item: options.attempts if item in kubelet.failing else 1 for item in map(str, range(items))})
+    total = expected.total()
+    kept_jobs = _KEPT_JOBS
+    if kubelet.failing:
+        job |= {"maxAttempts": options.attempts, "backoff": {"type": "Fixed", "delaySeconds": 1}}
+        kept_jobs += _KEPT_FAILED_JOBS
     _prepare_loop(system, items, options.parallelism, job, {"workspace": {"size": "1Mi"}} if options.workspace else {})
     system.runner_audit.reset()
     cpu_s, began = runner.cpu_s(), time.monotonic()
     system.kubectl.apply(resources.run())
 
     def describe() -> str:
-        assert max(kubelet.starts.values(), default=1) == 1, f"an item ran again: {kubelet.starts.most_common(3)}"
-        pods = f"{len(kubelet.starts):,} of {items:,} pods have started, and {kubelet.succeeded:,} have succeeded"
+        starts = Counter(dict(kubelet.starts))  # The kubelet's thread adds to the original.
+        assert starts <= expected, f"an item ran again: {(starts - expected).most_common(3)}"
+        pods = f"{starts.total():,} of {total:,} pods have started, and {kubelet.exited:,} have exited"
         return f"{pods}; {len(kubelet.finished_jobs):,} finished Jobs remain"
 
     if options.restart:
-        system.wait(lambda: kubelet.succeeded >= items // 2, describe)
+        system.wait(lambda: kubelet.exited >= total // 2, describe)
         runner.restart()
-    system.wait(lambda: kubelet.succeeded >= items, describe)
+    system.wait(lambda: kubelet.exited >= total, describe)
     seconds = time.monotonic() - began
-    system.wait(lambda: len(kubelet.finished_jobs) <= _KEPT_JOBS, describe)
+    system.wait(lambda: len(kubelet.finished_jobs) <= kept_jobs, describe)
     system.kubectl.wait("--for=condition=Succeeded", _RUN)
-    requests = _divide(system.runner_audit.requests(), items)
+    requests = _divide(system.runner_audit.requests(), total)
     figures = {
         "requests": sum(requests.values()),
-        "cpu_ms": (runner.cpu_s() - cpu_s) * 1_000 / items,
+        "cpu_ms": (runner.cpu_s() - cpu_s) * 1_000 / total,
         "peak_mib": runner.peak_mib(),
         "finished_jobs": kubelet.peak_finished_jobs,
         "seconds": seconds,
     }
-    expected = Counter(map(str, range(items)))
     assert kubelet.starts == expected, f"repeated: {kubelet.starts - expected}, missing: {expected - kubelet.starts}"
     assert len(kubelet.logs_read) == items, f"only {len(kubelet.logs_read)} of {items} logs were read to their end"
     return Measurement(figures, requests)
@@ -136,8 +144,14 @@ def _pod(item: str, seconds: float, tag: int = 1) -> Object:
     return {"spec": {"nodeName": NODE, "containers": [{"name": "main", "image": f"bench.local/job:{tag}", "env": env}]}}
 
 
+def _evenly_spaced(items: int, percent: int) -> set[str]:
+    return {str(item) for item in range(items) if item * percent // 100 != (item + 1) * percent // 100}
+
+
 def _prepare_loop(system: Installation, items: int, parallelism: int, job: Object, spec: Object) -> None:
     step = {"name": "loop", "forEach": list(range(items)), "parallelism": parallelism, "job": job}
+    if system.kubelet.failing:
+        step["maxFailures"] = len(system.kubelet.failing)
     _apply_template(system, {"steps": [step], **spec})
     system.runner.start()
 
