@@ -1000,6 +1000,10 @@ spec:
                     type: string
                     description: The value of the anvilmq.io/test-notice annotation for which a notice was sent.
                     maxLength: 64
+                  upgrade:
+                    type: string
+                    description: Time of the latest failed upgrade for which a notice was sent.
+                    maxLength: 64
                   error:
                     type: string
                     description: Why the namespace's notices cannot be sent, if they cannot.
@@ -1012,8 +1016,8 @@ spec:
               reason:
                 type: string
                 description: >-
-                  Reason of the condition that most needs attention. If there is none, it is RestoreHeld during a restore's
-                  hold, BackupFailed after a failed backup, and otherwise Available.
+                  Reason of the condition that most needs attention. If there is none, it is UpgradeFailed after a failed
+                  upgrade, RestoreHeld during a restore's hold, BackupFailed after a failed backup, and otherwise Available.
                 maxLength: 128
               restoreHoldTime:
                 type: string
@@ -1040,6 +1044,58 @@ spec:
                 type: string
                 description: Image that the broker pod is configured to run.
                 maxLength: 1024
+              upgrade:
+                type: object
+                description: The Broker's turn in the upgrade to the default image, once that turn has started.
+                required: [image, phase, time]
+                properties:
+                  image:
+                    type: string
+                    description: Image that the Broker gets in this turn.
+                    maxLength: 1024
+                  phase:
+                    type: string
+                    description: Current step or result. A failed turn succeeds if the broker becomes ready later.
+                    enum: [BackingUp, Restarting, Succeeded, Failed]
+                  time:
+                    type: string
+                    format: date-time
+                    description: Time when the turn entered this phase.
+                    maxLength: 64
+              imageChanges:
+                type: array
+                description: The latest changes of the image, newest first, each with the backup that preceded it.
+                maxItems: 4
+                x-kubernetes-list-type: atomic
+                items:
+                  type: object
+                  description: One change of the image.
+                  required: [previousImage, image, time]
+                  properties:
+                    previousImage:
+                      type: string
+                      description: Image before the change, which can open the backup.
+                      maxLength: 1024
+                    image:
+                      type: string
+                      description: Image after the change.
+                      maxLength: 1024
+                    time:
+                      type: string
+                      format: date-time
+                      description: Time when the change started.
+                      maxLength: 64
+                    backup:
+                      type: string
+                      description: File name of the backup, which can be used in spec.backup.restoreFrom.
+                      maxLength: 255
+                    message:
+                      type: string
+                      description: Why there is no backup.
+                      maxLength: 1024
+                    applied:
+                      type: boolean
+                      description: Whether the broker's workload has been given the image.
               store:
                 type: string
                 description: Store that currently holds the jobs.
@@ -1128,7 +1184,7 @@ spec:
               conditions:
                 type: array
                 description: >-
-                  The Ready, Reconciling, Stalled, Suspended and Reachable conditions, and DatabaseAvailable on PostgreSQL.
+                  The Ready, Reconciling, Stalled, Suspended, Reachable and UpToDate conditions, and DatabaseAvailable on PostgreSQL.
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]

@@ -199,6 +199,9 @@ restores: ## Restore a backup with a hold, and salvage a damaged volume, on a ki
 upgrade-import: ## Upgrade a namespace whose CronJobs were imported with b93a2b5
 	@ANVILMQ_TEST_RELEASE=b93a2b5 $(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/long_import_upgrade.py $(ARGS)"
 
+paced-upgrades: ## Upgrade six namespaces to a crashing image and a good one, and undo an upgrade from the last release
+	@$(MAKE) e2e-cluster ARGS="-s $(addprefix tests/e2e/kubernetes/upgrades/,long_paced.py long_undo.py) $(ARGS)"
+
 upgrade-pinned-broker: $(STAMP) ## Upgrade the chart while the broker stays on 0.6.0, and use each newer field and command with it
 	@$(BIN)/pytest tests/e2e/processes/test_released_broker.py
 	@ANVILMQ_TEST_RELEASE=69ed2db9 $(MAKE) e2e-cluster \

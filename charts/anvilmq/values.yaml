@@ -29,6 +29,10 @@ brokerImage:
   # Image digest, in the form sha256:HEX. Takes precedence over the tag.
   digest: ""
 
+# When the default image changes, one Broker is upgraded first. Once it has succeeded, this many are upgraded at a time.
+# With 0, every Broker is upgraded at once.
+maxConcurrentUpgrades: 3
+
 # Namespaces to watch. If empty, the operator watches all namespaces and uses a ClusterRole. Otherwise, it gets only a
 # Role in each listed namespace. The namespaces must already exist.
 watchNamespaces: []
@@ -86,6 +90,8 @@ timers: {}
   # pollSeconds: 5
   # Delay before creating a default Broker in a namespace that needs one.
   # implicitBrokerSeconds: 5
+  # Time limit for a broker's backup before its image changes, and then for becoming ready with the new image.
+  # upgradeTimeoutSeconds: 600
   # Minimum interval between the notices of one namespace.
   # noticeIntervalSeconds: 60
   # Time for which a resource must be unready, a run stuck, or a JobScheduler healthy again, before a notice reports it.

@@ -19,6 +19,7 @@ class Condition(StrEnum):
     OVERDUE = "Overdue"
     DATABASE_AVAILABLE = "DatabaseAvailable"
     REACHABLE = "Reachable"
+    UP_TO_DATE = "UpToDate"
 
 
 class Status(StrEnum):
@@ -48,6 +49,14 @@ class Reason(StrEnum):
     RESPONDING = "Responding"
     UNREACHABLE = "Unreachable"
     NOT_SERVING = "NotServing"
+    # Broker: UpToDate
+    CURRENT = "Current"
+    PINNED = "Pinned"
+    AWAITING_TURN = "AwaitingTurn"
+    BACKING_UP = "BackingUp"
+    UPGRADING = "Upgrading"
+    UPGRADE_FAILED = "UpgradeFailed"
+    UPGRADE_STOPPED = "UpgradeStopped"
     # JobScheduler, FlowTemplate and Queue: Ready
     APPLIED = "Applied"
     COMPLETED = "Completed"
@@ -56,6 +65,7 @@ class Reason(StrEnum):
     BROKER_NOT_READY = "BrokerNotReady"
     BROKER_SUSPENDED = "BrokerSuspended"
     BROKER_DENIED = "BrokerDenied"
+    BROKER_UPGRADING = "BrokerUpgrading"
     TEMPLATE_NOT_READY = "TemplateNotReady"
     TEMPLATE_IN_USE = "TemplateInUse"
     # FlowRun: Succeeded
@@ -154,6 +164,7 @@ WAITING: Final = frozenset(
         Reason.BROKER_NOT_READY,
         Reason.BROKER_SUSPENDED,
         Reason.BROKER_DENIED,
+        Reason.BROKER_UPGRADING,
         Reason.TEMPLATE_NOT_READY,
     }
 )
@@ -207,6 +218,10 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
         (Condition.DATABASE_AVAILABLE, Status.TRUE): frozenset({Reason.CONNECTED}),
         (Condition.DATABASE_AVAILABLE, Status.FALSE): DATABASE_PROBLEMS,
         (Condition.DATABASE_AVAILABLE, Status.UNKNOWN): frozenset({Reason.NOT_CONNECTED}),
+        (Condition.UP_TO_DATE, Status.TRUE): frozenset({Reason.CURRENT, Reason.PINNED}),
+        (Condition.UP_TO_DATE, Status.FALSE): frozenset(
+            {Reason.AWAITING_TURN, Reason.BACKING_UP, Reason.UPGRADING, Reason.UPGRADE_FAILED, Reason.UPGRADE_STOPPED}
+        ),
     },
     "JobScheduler": {
         **_DEFINITION,

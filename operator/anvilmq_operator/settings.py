@@ -61,6 +61,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     poll_seconds: float = 5.0
     implicit_broker_seconds: float = 5.0
     implicit_brokers: bool = True
+    max_concurrent_upgrades: int = 3
+    upgrade_timeout_seconds: float = 600.0
     runner_image: str = ""
     runner_image_pull_policy: str = "IfNotPresent"
     runner_defaults: model.RunnerDefaults = model.RunnerDefaults()
@@ -130,6 +132,12 @@ def _parse_optional_seconds(text: str) -> float:
     return _parse_seconds(text) if text else 0
 
 
+def _parse_count(text: str) -> int:
+    if not (text.isascii() and text.isdecimal()) or len(text) > 6:
+        raise ValueError("a whole number between 0 and 999999")
+    return int(text)
+
+
 def _parse_cluster(text: str) -> str:
     if text and not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9 ._:/-]{0,99}", text):
         raise ValueError("up to 100 letters, digits, spaces and the characters . _ : / -")
@@ -184,6 +192,18 @@ TABLE: Final = (
     ),
     _setting("broker_image", ValueType("IMAGE", _parse_image), "", "Default container image for Brokers. Required."),
     _setting("broker_defaults", ValueType("FILE", _parse_defaults), "", "YAML file with defaults for Broker fields."),
+    _setting(
+        "max_concurrent_upgrades",
+        ValueType("COUNT", _parse_count),
+        "3",
+        "Number of Brokers that get a new default image at a time, after the first has succeeded. With 0, all get it at once.",
+    ),
+    _setting(
+        "upgrade_timeout_seconds",
+        _SECONDS,
+        "600",
+        "Time limit for a broker's backup before its image changes, and then for becoming ready with the new image.",
+    ),
     _setting(
         "broker_address",
         ValueType("HOST:PORT", _parse_template),

@@ -49,6 +49,12 @@ class Telemetry:
             "broker_namespace",
             "lost_node",
         )
+        self.upgrades = self._gauge(
+            "broker_upgrade",
+            "1 for each Broker whose upgrade to the default image is waiting, upgrading or failed.",
+            "broker_namespace",
+            "state",
+        )
         self.notices = self._counter(
             "notices", "Attempts to send a notice, by whether it was sent or refused.", "outcome"
         )

@@ -88,6 +88,9 @@ spec:
         {{- end }}
         - --broker-image={{ include "anvilmq.image" (dict "image" .Values.brokerImage "chart" .Chart) }}
         - --broker-defaults=/etc/anvilmq-operator/broker-defaults.yaml
+        {{- if hasKey .Values "maxConcurrentUpgrades" }}
+        - --max-concurrent-upgrades={{ int .Values.maxConcurrentUpgrades }}
+        {{- end }}
         - --http-address=[::]:8080
         - --log-level={{ .Values.log.level }}
         - --log-format={{ .Values.log.format }}

@@ -13,11 +13,12 @@ from anvilmq_common.tokens_file import TokensInvalid
 from anvilmq_operator import certificates, conditions, model
 from anvilmq_operator.clients import kube, observe, replicas
 from anvilmq_operator.controllers import broker_events
-from anvilmq_operator.controllers.context import Context
+from anvilmq_operator.controllers.context import RESYNC, Context
+from anvilmq_operator.controllers.upgrades import Step
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.plan import broker as plan
-from anvilmq_operator.plan import broker_status, definition, drift, migration, pods, view
+from anvilmq_operator.plan import broker_status, definition, drift, image_changes, migration, pods, view
 from anvilmq_operator.plan.broker_status import Outcome
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState
@@ -50,6 +51,7 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
             return
         ctx.remember(resource)
         if resource.deleting or not await observe.namespace_is_active(ctx.kube, key.namespace):
+            ctx.upgrades.set_blocked(key.namespace)
             return
         if resource.is_paused:
             await _write(ctx, resource, view.paused_status(resource, ctx.clock.wall_ms()))
@@ -57,17 +59,15 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
         try:
             spec = model.broker_spec(resource.spec, ctx.settings.broker_defaults, key.namespace)
         except model.Malformed as error:
+            ctx.upgrades.set_blocked(key.namespace)
             verdict = Verdict(Reason.INVALID_SPEC, str(error))
             await _write(ctx, resource, broker_status.stalled(resource, verdict, ctx.clock.wall_ms()))
             return
-        settings = ctx.settings
-        broker = model.effective(
-            spec, settings.broker_defaults, settings.broker_image, settings.manager.partition("/")[0]
-        )
         try:
-            await _Reconciliation(ctx, resource, broker).run()
+            await _Reconciliation(ctx, resource, spec).run()
         except KubeError as error:
             if error.is_denied:
+                ctx.upgrades.set_blocked(key.namespace)
                 verdict = Verdict(Reason.REQUEST_DENIED, error.message)
                 await _write(ctx, resource, broker_status.stalled(resource, verdict, ctx.clock.wall_ms()))
             raise
@@ -76,6 +76,7 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
 async def handle_deleted(ctx: Context, namespace: str) -> None:
     """Clear a deleted Broker's cached state, and schedule a replacement if other resources still need one."""
     ctx.registry.forget_broker(namespace)
+    ctx.upgrades.forget(namespace)
     ctx.expansion_rejected.pop(namespace, None)
     ctx.broker_backoff.forget(namespace)
     await ctx.brokers.forget(namespace)
@@ -84,21 +85,27 @@ async def handle_deleted(ctx: Context, namespace: str) -> None:
 
 
 async def _write(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> None:
-    status = broker_status.with_reason(status)
+    status = broker_status.with_reason(ctx.upgrades.with_records(resource, status))
     if not definition.same(status, resource.status, times=True):
         await ctx.write_status(resource, status)
+
+
+def _effective(ctx: Context, spec: model.BrokerSpec) -> EffectiveBroker:
+    settings = ctx.settings
+    return model.effective(spec, settings.broker_defaults, settings.broker_image, settings.manager.partition("/")[0])
 
 
 class _Reconciliation:
     """State for a single reconciliation of a Broker."""
 
-    def __init__(self, ctx: Context, resource: model.Resource, broker: EffectiveBroker) -> None:
+    def __init__(self, ctx: Context, resource: model.Resource, spec: model.BrokerSpec) -> None:
         self._ctx = ctx
         self._resource = resource
-        self._broker = broker
+        self._broker = _effective(ctx, spec)
         self._namespace = resource.key.namespace
         self._stalled: Verdict | None = None
         self._rotating = False
+        self._upgrade_reason = conditions.reason_of(resource.status, Condition.UP_TO_DATE)
         self._connection_error = ""
         self._restore_held_at_ms = 0
         # Generate the tokens once, so that all passes use the same ones.
@@ -106,21 +113,33 @@ class _Reconciliation:
 
     async def run(self) -> None:
         observed, acted = None, False
+        step = None
         for _ in range(MAX_PASSES):
             observed = await observe.broker(self._ctx.kube, self._resource, self._broker.spec)
             if (blocker := plan.blocked(observed)) is not None:
                 await self._blocked(blocker)
                 return
+            if step is None:
+                step = await self._choose_image(observed)
+                observed = msgspec.structs.replace(observed, broker=self._resource)
+            if step.is_backing_up and image_changes.has_backup_location(observed, self._broker.spec):
+                # Edits wait too, because a restart would end the backup, and they may need the new image.
+                break
             if not acted and await self._rejects_backup_settings(observed):
+                if step.is_backing_up:
+                    self._ctx.upgrades.backups.fail(self._namespace, "the previous image rejects spec.backup")
                 break
             acted = await self._act(observed)
             if not acted:
                 break
         assert observed is not None
+        assert step is not None
+        self._ctx.upgrades.note_image(self._namespace, image_changes.current_image(observed))
         self._detect_stall(observed)
         await self._retry_pod_creation(observed)
         version = await self._fetch_version() if observed.serves else ""
         self._check_dashboard_options(version)
+        awaited = self._await_newer_broker() or (step.condition.message if step.is_backing_up else "")
         storage = await self._fetch_storage() if version and self._broker.spec.backup is not None else None
         reports = await replicas.reports(observed.replicas) if observed.deployment else ()
         outcome = Outcome(
@@ -132,9 +151,47 @@ class _Reconciliation:
             self._connection_error,
             reports,
             self._restore_held_at_ms,
+            step.condition,
+            awaited,
         )
         now = self._ctx.clock.wall_ms()
         await self._finish(observed, broker_status.status(observed, self._broker, outcome, now), outcome)
+
+    async def _choose_image(self, observed: plan.Observed) -> Step:
+        """Advance the Broker's upgrade, and treat it as if it were pinned to the image that it should have now."""
+        ctx = self._ctx
+        is_running = False
+        if ctx.upgrades.awaits_result(self._namespace) and observed.is_rolled_out:
+            is_running = bool(await self._fetch_version())
+            ctx.remember(self._resource)  # Resources must see the new features as soon as the turn ends.
+        step = ctx.upgrades.advance(observed, self._broker.spec, is_running=is_running)
+        self._broker = _effective(ctx, msgspec.structs.replace(self._broker.spec, image=step.image))
+        if step.is_backing_up or ctx.upgrades.is_in_turn(self._namespace):
+            ctx.queue.add(self._resource.key, ctx.settings.poll_seconds)
+        await self._save_upgrade(step)
+        return step
+
+    async def _save_upgrade(self, step: Step) -> None:
+        """Record a turn or a backup before acting on it, so that a restart of the operator cannot lose it."""
+        ctx = self._ctx
+        before = self._resource
+        if ctx.upgrades.with_records(before, dict(before.status)) == before.status:
+            return
+        status = view.with_conditions(before, (step.condition,), ctx.clock.wall_ms(), seen=False)
+        status = ctx.upgrades.with_records(before, status)
+        await ctx.write_status(before, status)
+        self._resource = msgspec.structs.replace(before, status=status)
+        if not ctx.statuses.undeclared(model.BROKER):  # Otherwise, each reconciliation would repeat the Events.
+            await broker_events.post_upgrade(ctx.events, before, status, has_backups=bool(self._broker.spec.backup))
+
+    def _await_newer_broker(self) -> str:
+        """Describe a field that needs the coming upgrade, instead of stalling because of it."""
+        is_too_old = self._stalled is not None and self._stalled.reason is Reason.BROKER_TOO_OLD
+        self._ctx.upgrades.set_too_old(self._namespace, is_too_old=is_too_old)
+        if not (is_too_old and self._ctx.upgrades.is_coming(self._namespace)):
+            return ""
+        self._stalled = None
+        return "the spec needs a newer broker, so the broker's upgrade comes next"
 
     def _check_dashboard_options(self, version: str) -> None:
         """Report an option that the dashboard ignores. It runs the broker's image, which gained both in one release."""
@@ -313,6 +370,7 @@ class _Reconciliation:
 
     async def _blocked(self, blocker: plan.Blocked) -> None:
         now = self._ctx.clock.wall_ms()
+        self._ctx.upgrades.set_blocked(self._namespace)
         if blocker.conflict:
             verdict = Verdict(Reason.NAME_CONFLICT, blocker.message)
             await _write(self._ctx, self._resource, broker_status.stalled(self._resource, verdict, now))
@@ -325,6 +383,9 @@ class _Reconciliation:
     async def _finish(self, observed: plan.Observed, status: dict[str, Any], outcome: Outcome) -> None:
         await _write(self._ctx, self._resource, status)
         await broker_events.post_changes(self._ctx.events, self._resource, status)
+        if self._upgrade_reason not in ("", conditions.reason_of(status, Condition.UP_TO_DATE)):
+            # A rolling upgrade leaves the Broker ready, so nothing else would recheck the resources that wait for it.
+            self._ctx.queue.add(model.Key(RESYNC, self._namespace, ""))
         if conditions.reason_of(status, Condition.READY) == Reason.MIGRATING:
             self._ctx.queue.add(self._resource.key, MIGRATION_POLL_S)
         has_no_leader = observed.serves and outcome.reports and "leader" not in status

@@ -1,4 +1,4 @@
-"""Posts Events for changes to a Broker's volume, connections, leader and store."""
+"""Posts Events for changes to a Broker's volume, connections, leader, store and image."""
 
 from __future__ import annotations
 
@@ -7,8 +7,7 @@ from typing import Any
 
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients.events import Events
-from anvilmq_operator.plan import drift
-from anvilmq_operator.plan.migration import Phase
+from anvilmq_operator.plan import drift, migration
 from anvilmq_operator.reasons import Condition, Reason, Status
 
 
@@ -34,12 +33,24 @@ async def post_changes(events: Events, broker: model.Resource, status: Mapping[s
         elif database["status"] == Status.TRUE:
             await events.post(broker, "DatabaseAvailable", "the broker is connected to PostgreSQL")
 
-    if _is_migrating(status) and not _is_migrating(previous):
+    if migration.is_reported(status) and not migration.is_reported(previous):
         await events.post(broker, "MigrationStarted", f"moving the data to the {status['migration']['target']} store")
-    elif _is_migrating(previous) and not _is_migrating(status):
+    elif migration.is_reported(previous) and not migration.is_reported(status):
         reason = "MigrationCompleted" if status["store"] == previous["migration"]["target"] else "MigrationCancelled"
         await events.post(broker, reason, f"the data is in the {status['store']} store")
 
 
-def _is_migrating(status: Mapping[str, Any]) -> bool:
-    return "migration" in status and status["migration"]["phase"] != Phase.COMPLETED
+async def post_upgrade(events: Events, broker: model.Resource, status: Mapping[str, Any], *, has_backups: bool) -> None:
+    """Post an Event for a failed turn, and for the result of the backup before a change of the image."""
+    condition = conditions.find(status, Condition.UP_TO_DATE)
+    had_failed = conditions.reason_of(broker.status, Condition.UP_TO_DATE) == Reason.UPGRADE_FAILED
+    if condition["reason"] == Reason.UPGRADE_FAILED and not had_failed:
+        await events.post(broker, Reason.UPGRADE_FAILED, condition["message"], warning=True)
+
+    change = next(iter(status.get("imageChanges", ())), None)
+    if change is None or "applied" in change or change in broker.status.get("imageChanges", ()) or not has_backups:
+        return
+    if "backup" in change:
+        await events.post(broker, "BackedUp", f"made the backup {change['backup']} before changing the image")
+    elif "message" in change:
+        await events.post(broker, "NotBackedUp", f"changing the image although {change['message']}", warning=True)

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any, Final
 
+import msgspec
 import structlog
 
 from anvilmq_operator import conditions, model
@@ -19,6 +20,7 @@ from anvilmq_operator.controllers.managed_pool import ManagedPools
 from anvilmq_operator.controllers.notices import Notices
 from anvilmq_operator.controllers.registry import Registry
 from anvilmq_operator.controllers.run_line import RunLine
+from anvilmq_operator.controllers.upgrades import Upgrades
 from anvilmq_operator.controllers.workqueue import Backoff, Workqueue
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import view
@@ -59,6 +61,7 @@ class Context:
         self.run_line = RunLine(api, self.registry, self._queue_now)
         self.managed_pools = ManagedPools(settings, api, brokers, self.registry, clock, self.events)
         self.notices = Notices(settings, api, brokers, clock, telemetry)
+        self.upgrades = Upgrades(settings, brokers, self.registry, clock, self._queue_now)
         self.log = structlog.get_logger("anvilmq.operator")
         self.expansion_rejected: dict[str, ExpansionBackoff] = {}
         """The most recent rejected volume expansion in each namespace."""
@@ -78,6 +81,8 @@ class Context:
         self.notices.observe(resource)
         if key.kind == model.FLOW_RUN:
             self.run_line.observe(resource)
+        elif key.kind == model.BROKER:
+            self.upgrades.observe(resource)
         before = self.registry.brokers.get(key.namespace)
         if not self.registry.remember(resource):
             return
@@ -95,7 +100,7 @@ class Context:
 
     def misses_failed_runs(self, broker: BrokerView) -> bool:
         """Return whether notices are on, but the broker is too old to count the failed runs of its templates."""
-        return self.notices.is_enabled and broker.lacks("template_failures")
+        return self.notices.is_enabled and broker.lacks("template_failures") and not broker.awaits_upgrade
 
     def queue_dependents(self, template: model.Key) -> None:
         """Queue the resources that a change of the template can affect."""
@@ -110,6 +115,10 @@ class Context:
 
     async def broker(self, namespace: str) -> BrokerView:
         """Return the namespace's Broker. Confirm a cache miss with the API server at most every 5 seconds."""
+        known = await self._find_broker(namespace)
+        return msgspec.structs.replace(known, awaits_upgrade=self.upgrades.is_coming(namespace))
+
+    async def _find_broker(self, namespace: str) -> BrokerView:
         async with self._lookup_locks[namespace]:
             known = self.registry.brokers.get(namespace)
             if known is not None and known.state is not BrokerState.MISSING:

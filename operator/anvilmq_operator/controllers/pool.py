@@ -16,7 +16,7 @@ from anvilmq_operator.clients import observe
 from anvilmq_operator.controllers.context import DEMAND, Context
 from anvilmq_operator.controllers.workqueue import Backoff
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan import drift, pods, pool_status, view
+from anvilmq_operator.plan import drift, pods, pool_status, rollout, view
 from anvilmq_operator.plan.scaling import Demand, Scaler
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.pools import PoolSpec
@@ -107,9 +107,7 @@ class PoolController:
         await ctx.write_status(resource, status)
         self._measure()
         # A pod's failure does not change its Deployment, so no watch event reports it.
-        is_settled = (
-            conditions.is_true(status, Condition.READY) and deployment and pool_status.is_rolled_out(deployment)
-        )
+        is_settled = conditions.is_true(status, Condition.READY) and deployment and rollout.is_complete(deployment)
         if is_settled:
             self._backoff.forget(str(key))
         else:
@@ -172,7 +170,8 @@ class PoolController:
         try:
             queues = [await fetch(queue) for queue in state.spec.queues]
         except errors.Unimplemented:
-            state.reading = Verdict(Reason.BROKER_TOO_OLD, "the broker does not support pools; upgrade its image")
+            too_old = Verdict(Reason.BROKER_TOO_OLD, "the broker does not support pools; upgrade its image")
+            state.reading = view.unless_upgrading(too_old, await ctx.broker(namespace))
         except errors.AnvilError as error:
             state.reading = Verdict(Reason.BROKER_NOT_READY, f"cannot read the demand from the broker: {error}")
         else:

@@ -10,7 +10,7 @@ from anvilmq import errors
 from anvilmq.pods.handlers import MANAGED_POOL, POOL_LABEL
 from anvilmq_operator import model
 from anvilmq_operator.controllers import broker as broker_controller
-from anvilmq_operator.controllers import context, default_broker
+from anvilmq_operator.controllers import context, default_broker, upgrade_backups
 from anvilmq_operator.controllers import definition as definition_controller
 from anvilmq_operator.controllers import run as run_controller
 from anvilmq_operator.controllers.context import Context, broker_key
@@ -66,7 +66,9 @@ class Reconciler:
         """Cache all Brokers before the watches start. Raises KubeError."""
         for namespace in self._ctx.settings.watch_namespaces or (None,):
             async for body in self._ctx.kube.list(model.BROKER, namespace):
-                self._ctx.registry.remember(model.resource(model.BROKER, body))
+                broker = model.resource(model.BROKER, body)
+                self._ctx.registry.remember(broker)
+                self._ctx.upgrades.load(broker)
 
     async def finalize(self, body: Any) -> None:
         """Cancel a deleted FlowRun's flow, and return when its finalizer can be removed."""
@@ -150,6 +152,8 @@ class Reconciler:
                 await self.resync.check_health(key.namespace)
             case context.HANDLERS:
                 await ctx.managed_pools.sync(key.namespace)
+            case upgrade_backups.BACKUP:
+                await ctx.upgrades.backups.run(key)
             case context.REMOVAL:
                 await self._remove(key)
 

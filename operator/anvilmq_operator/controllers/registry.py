@@ -246,6 +246,11 @@ class Registry:
             if key.namespace == namespace and (not kinds or key.kind in kinds)
         )
 
+    def needing_newer_broker(self) -> set[str]:
+        """Return the namespaces in which a resource is waiting for a newer broker."""
+        reasons = (Reason.BROKER_UPGRADING, Reason.BROKER_TOO_OLD)
+        return {key.namespace for key, entry in self.entries.items() if entry.reason in reasons}
+
     def pooled_queues(self, namespace: str) -> set[str]:
         """Return the queues for which a pool starts workers when they are needed."""
         return {queue for key, queues in self._pool_queues.items() if key.namespace == namespace for queue in queues}

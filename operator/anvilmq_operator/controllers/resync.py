@@ -330,6 +330,7 @@ class Resync:
                 telemetry.lost_nodes.labels(namespace, broker.lost_node).set(1)
             if broker.state is not BrokerState.MISSING:
                 counts[model.BROKER, str(broker.state is BrokerState.READY).lower()] += 1
+        self._ctx.upgrades.measure(telemetry)
         telemetry.overdue.clear()
         for entry in self._ctx.registry.entries.values():
             if entry.overdue_at_ms:

@@ -86,6 +86,13 @@ class Observed(msgspec.Struct, frozen=True):
         """Whether the broker is accepting connections."""
         return pods.ready_replicas(self.deployment) > 0 or pods.serves(self.stateful_set, self.pod)
 
+    @property
+    def is_rolled_out(self) -> bool:
+        """Whether every replica is ready and has the current pod template."""
+        # A Deployment does not count a pod that is terminating, which may still be the leader.
+        has_leftover = any(pods.is_deleting(pod) and pods.pod_is_ready(pod) for pod in self.replicas)
+        return self.workload is not None and self.serves and rollout.is_complete(self.workload) and not has_leftover
+
 
 class Apply(msgspec.Struct, frozen=True):
     """Server-side apply of the whole manifest."""

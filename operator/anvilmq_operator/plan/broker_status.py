@@ -38,6 +38,8 @@ class Outcome(msgspec.Struct, frozen=True):
         connection_error: Why the operator could not reach a pod that is ready.
         reports: Responses from the replicas of a Broker on PostgreSQL.
         restore_held_at_ms: When a restore put the broker on hold, or 0.
+        up_to_date: The UpToDate condition.
+        awaited: What an edit or a change of the image is waiting for, if anything.
     """
 
     version: str = ""
@@ -48,6 +50,8 @@ class Outcome(msgspec.Struct, frozen=True):
     connection_error: str = ""
     reports: tuple[database.ReplicaReport, ...] = ()
     restore_held_at_ms: int = 0
+    up_to_date: DesiredCondition | None = None
+    awaited: str = ""
 
 
 def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int) -> dict[str, Any]:
@@ -56,6 +60,8 @@ def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, n
     desired = [ready, *_progress(observed, broker, outcome, ready, now_ms)]
     desired.append(conditions.suspended(Reason.SPEC_SUSPENDED if _is_suspended(observed, broker) else Reason.ACTIVE))
     desired.append(_reachable(outcome))
+    if outcome.up_to_date is not None:
+        desired.append(outcome.up_to_date)
     on_postgres = migration.current_store(observed, broker) is model.Store.POSTGRES
     if on_postgres:
         desired.append(database.condition(observed, outcome.reports))
@@ -103,6 +109,8 @@ def with_reason(status: dict[str, Any]) -> dict[str, Any]:
     ]
     if (progress := conditions.reason_of(status, Condition.RECONCILING)) != Reason.DONE:
         reasons.insert(0 if progress == Reason.PAUSED else len(reasons), progress)
+    if conditions.reason_of(status, Condition.UP_TO_DATE) == Reason.UPGRADE_FAILED:
+        reasons.append(Reason.UPGRADE_FAILED)
     if "restoreHoldTime" in status:
         reasons.append("RestoreHeld")
     if "error" in status.get("backup", ()):
@@ -250,6 +258,8 @@ def _reconciling(
         return conditions.reconciling(active=True, reason=Reason.RESIZING, message="the volume is being expanded")
     if outcome.acted or not (observed.deployment or pods.is_settled(observed.stateful_set)):
         return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message="a rollout is in progress")
+    if outcome.awaited:
+        return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message=outcome.awaited)
     if outcome.rotating:
         return conditions.reconciling(
             active=True, reason=Reason.PROGRESSING, message="the broker has not read the new token yet"

@@ -141,7 +141,7 @@ def decide(
         status = None if synced else waiting(resource, *obstacle, now_ms)
         return Step(status=status, needs_broker=broker.state is BrokerState.MISSING)
     if feature := _missing_feature(resource, broker):
-        return Step(status=failed(resource, _too_old(feature, broker), now_ms))
+        return Step(status=failed(resource, view.unless_upgrading(_too_old(feature, broker), broker), now_ms))
     if rejected == rejection(resource, broker) and _is_stalled(resource):
         return Step()
     return Step(send=True)

@@ -7,6 +7,7 @@ recreated. The command is safe to repeat, and ensures that at most one store can
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, Final
 
@@ -72,6 +73,11 @@ def current_store(observed: Observed, broker: EffectiveBroker) -> Store:
 def is_needed(observed: Observed, broker: EffectiveBroker) -> bool:
     """Return whether the data is in a different store than the spec selects."""
     return current_store(observed, broker) is not broker.spec.storage.store
+
+
+def is_reported(status: Mapping[str, Any]) -> bool:
+    """Return whether a Broker's status shows an unfinished migration."""
+    return "migration" in status and status["migration"]["phase"] != Phase.COMPLETED
 
 
 def decide(observed: Observed, broker: EffectiveBroker, tokens: Tokens, *, expansion_rejected: bool) -> list[Action]:

@@ -176,6 +176,8 @@ def _line(notice: Notice, change: Change, format: Format) -> str:
 
 def _predicate(change: Change) -> str:
     kind = change.subject.key.kind
+    if change.topic is Topic.UPGRADE:
+        return "has failed its upgrade"
     if change.topic is Topic.FAILED_RUNS:
         if kind == model.FLOW_RUN:
             return "has failed"

@@ -69,6 +69,7 @@ class Reading(msgspec.Struct, frozen=True):
         runs_succeed: Whether a scheduler has had a success since its last failure.
         is_temporary: Whether a FlowRun has a TTL, so that a notice should not point to it.
         test: The value of a Broker's annotation that asks for a test notice.
+        failed_upgrade: The failure of a Broker's turn in an upgrade.
     """
 
     health: Health = Health.UNKNOWN
@@ -80,6 +81,7 @@ class Reading(msgspec.Struct, frozen=True):
     runs_succeed: bool = False
     is_temporary: bool = False
     test: str = ""
+    failed_upgrade: Failure | None = None
 
 
 class Subject(msgspec.Struct, frozen=True):
@@ -139,7 +141,17 @@ def _counted(reason: str, runs: types_pb2.FailedRuns) -> Failure | None:
 
 def _read_broker(resource: model.Resource) -> Reading:
     reading = Reading() if resource.spec.get("suspend") else _readiness(resource)
-    return replace(reading, test=resource.annotations.get(model.TEST_NOTICE, "")[:64])
+    test = resource.annotations.get(model.TEST_NOTICE, "")[:64]
+    return replace(reading, test=test, failed_upgrade=_failed_upgrade(resource.status))
+
+
+def _failed_upgrade(status: Mapping[str, Any]) -> Failure | None:
+    condition = conditions.find(status, Condition.UP_TO_DATE)
+    if condition.get("reason") != Reason.UPGRADE_FAILED:
+        return None
+    # The condition was already False during the turn, so its own time is not that of the failure.
+    time = status.get("upgrade", {}).get("time") or condition["lastTransitionTime"]
+    return Failure(str(Reason.UPGRADE_FAILED), conditions.parse_ms(time) or 0, time, message=condition["message"])
 
 
 def _read_template(resource: model.Resource) -> Reading:

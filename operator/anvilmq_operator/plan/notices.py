@@ -31,6 +31,7 @@ class Topic(Enum):
     TEST = auto()
     HEALTH = auto()
     FAILED_RUNS = auto()
+    UPGRADE = auto()
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -43,6 +44,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
         run: The mark of the latest failure that was reported under FAILED_RUNS.
         count: The broker's count of such failures at that time, if it is known.
         test: The annotation for which a Broker's test notice was sent.
+        upgrade: The mark of a Broker's latest failed upgrade that was reported.
         error: Why the notices of a Broker's namespace cannot be sent.
     """
 
@@ -52,6 +54,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     run: str = ""
     count: int | None = None
     test: str = ""
+    upgrade: str = ""
     error: str = ""
 
 
@@ -133,6 +136,13 @@ def _failed_runs(subject: Subject, record: Record, situation: Situation) -> Chan
     )
 
 
+def _upgrade(subject: Subject, record: Record, _situation: Situation) -> Change | None:
+    failure = subject.reading.failed_upgrade
+    if failure is None or failure.mark == record.upgrade:
+        return None
+    return Change(subject, Topic.UPGRADE, failure.reason, failure.at_ms, {"upgrade": failure.mark}, failure.message)
+
+
 def _is_news(failure: Failure, reported_mark: str, situation: Situation) -> bool:
     return failure.mark != reported_mark and situation.now_ms - failure.at_ms <= MAX_AGE_MS
 
@@ -208,4 +218,5 @@ _RULES: Final[Mapping[Topic, Callable[[Subject, Record, Situation], Change | Non
     Topic.TEST: _test,
     Topic.HEALTH: _health,
     Topic.FAILED_RUNS: _failed_runs,
+    Topic.UPGRADE: _upgrade,
 }

@@ -20,13 +20,6 @@ _NORMAL_WAITS: Final = ("ContainerCreating", "PodInitializing")
 _MAX_OUTPUT: Final = 600
 
 
-def is_rolled_out(deployment: Live) -> bool:
-    """Return whether every replica is up to date and ready."""
-    status, desired = deployment.get("status") or {}, deployment["spec"]["replicas"]
-    counts = {status.get(name, 0) for name in ("replicas", "updatedReplicas", "readyReplicas")}
-    return status.get("observedGeneration") == deployment["metadata"]["generation"] and counts == {desired}
-
-
 def failure(deployment: Live, workers: Iterable[Live], now_ms: int) -> Verdict | None:
     """Explain why a worker cannot run, unless it is only slow to start."""
     if message := rollout.creation_error(deployment):

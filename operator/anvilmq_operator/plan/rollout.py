@@ -1,4 +1,4 @@
-"""Interprets the Deployment of a Broker on PostgreSQL."""
+"""Interprets the workload of a Broker, and especially the Deployment of one on PostgreSQL."""
 
 from __future__ import annotations
 
@@ -10,7 +10,17 @@ from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.reasons import Reason
-from anvilmq_operator.render.deployment import GENERATION, IMAGE
+from anvilmq_operator.render.deployment import GENERATION
+from anvilmq_operator.render.names import IMAGE
+
+
+def requested_image(workload: Live) -> str:
+    """Return the image that the operator gave a broker's Deployment or StatefulSet."""
+    if requested := (workload["metadata"].get("annotations") or {}).get(IMAGE):
+        return str(requested)
+    # Earlier releases did not annotate a StatefulSet. A webhook may have put a sidecar first.
+    containers = workload["spec"]["template"]["spec"]["containers"]
+    return next((str(container["image"]) for container in containers if container["name"] == "broker"), "")
 
 
 def image_generation(deployment: Live | None, image: str) -> int:
@@ -20,11 +30,10 @@ def image_generation(deployment: Live | None, image: str) -> int:
     """
     if deployment is None:
         return 1
-    requested = (deployment["metadata"].get("annotations") or {}).get(IMAGE)
     for container in deployment["spec"]["template"]["spec"]["containers"]:
         for variable in container.get("env") or ():
             if variable["name"] == GENERATION and variable.get("value", "").isdecimal():
-                return int(variable["value"]) + int((requested or container["image"]) != image)
+                return int(variable["value"]) + int(requested_image(deployment) != image)
     return 1
 
 
@@ -35,6 +44,13 @@ def unready_pod(deployment: Live, replicas: Sequence[dict[str, Any]]) -> dict[st
         return None
     active.sort(key=lambda pod: pod["metadata"]["creationTimestamp"])
     return next((pod for pod in active if _revision(pod) == _revision(active[-1]) and not pods.pod_is_ready(pod)), None)
+
+
+def is_complete(workload: Live) -> bool:
+    """Return whether every replica is up to date and ready."""
+    status, desired = workload.get("status") or {}, workload["spec"]["replicas"]
+    counts = {status.get(name, 0) for name in ("replicas", "updatedReplicas", "readyReplicas")}
+    return status.get("observedGeneration") == workload["metadata"]["generation"] and counts == {desired}
 
 
 def creation_error(deployment: Live) -> str:

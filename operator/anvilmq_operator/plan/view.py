@@ -9,6 +9,7 @@ import msgspec
 
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
+from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
 
 
@@ -32,6 +33,8 @@ class BrokerView(msgspec.Struct, frozen=True):
     """Why a missing Broker cannot be created automatically, if that is known."""
     lost_node: str = ""
     """The unresponsive node that holds the broker's volume, if any."""
+    awaits_upgrade: bool = False
+    """Whether the operator is going to give it a newer image."""
 
     def lacks(self, feature: str) -> bool:
         """Return whether the broker is known not to support the feature."""
@@ -101,7 +104,7 @@ def template_view(template: model.Resource) -> TemplateView:
         version=template.spec.get("version", ""),
         is_stuck=template.is_paused or (is_current and ready["reason"] in {Reason.TEMPLATE_NOT_READY, *STALLED}),
         is_early_hook=is_early_hook(template),
-        needs_newer_broker=is_current and ready["reason"] == Reason.BROKER_TOO_OLD,
+        needs_newer_broker=is_current and ready["reason"] in (Reason.BROKER_TOO_OLD, Reason.BROKER_UPGRADING),
         slots=_slots(template),
     )
 
@@ -138,6 +141,13 @@ def broker_obstacle(view: BrokerView) -> tuple[Reason, str] | None:
         case BrokerState.NOT_READY:
             return Reason.BROKER_NOT_READY, "the Broker is not ready; see kubectl describe broker default"
     return None
+
+
+def unless_upgrading(verdict: Verdict, broker: BrokerView) -> Verdict:
+    """Turn BrokerTooOld into a wait if the broker is about to be upgraded."""
+    if verdict.reason is Reason.BROKER_TOO_OLD and broker.awaits_upgrade:
+        return Verdict(Reason.BROKER_UPGRADING, "this needs a newer broker, so the broker's upgrade comes next")
+    return verdict
 
 
 def template_obstacle(view: TemplateView) -> tuple[Reason, str] | None:

@@ -12,6 +12,7 @@ from anvilmq_operator.model import Backup
 from anvilmq_operator.render import pod
 
 SECRET: Final = "anvilmq-backup"
+LOCATION: Final = "ANVILMQ_BACKUP_LOCATION"
 _PATH: Final = "/backups"
 _SOURCE_PATH: Final = "/restore"
 _CA_VOLUME: Final = "backup-ca"
@@ -23,7 +24,7 @@ def settings(backup: Backup | None) -> dict[str, str]:
         return {}
     location = backup.s3.url.rstrip("/") if backup.s3 else _PATH
     values = {
-        "ANVILMQ_BACKUP_LOCATION": location,
+        LOCATION: location,
         "ANVILMQ_BACKUP_SCHEDULE": backup.schedule,
         "ANVILMQ_BACKUP_KEEP": str(backup.keep or ""),
     }

@@ -6,15 +6,12 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from anvilmq.pods import parts
-from anvilmq_operator import model
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import broker_pod, pod, postgres, tokens
 from anvilmq_operator.render import names as n
 
 GENERATION: Final = "ANVILMQ_GENERATION"
 """Setting that tells replicas with incompatible builds which of them is newer."""
-IMAGE: Final = f"{model.GROUP}/image"
-"""Annotation on the Deployment that records the requested image, which a webhook may rewrite in the pod template."""
 _EVICTABLE_VOLUMES: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
 _LINK_FILES: Final = {
     "ANVILMQ_LINK_CERT_FILE": "tls.crt",
@@ -43,7 +40,7 @@ def _deployment(names: n.Names, broker: EffectiveBroker, generation: int) -> dic
     return {
         "apiVersion": "apps/v1",
         "kind": "Deployment",
-        "metadata": names.metadata(n.NAME, annotations={IMAGE: broker.image}),
+        "metadata": names.metadata(n.NAME, annotations={n.IMAGE: broker.image}),
         "spec": {
             "replicas": 0 if broker.spec.suspend else broker.spec.replicas,
             "strategy": {"type": "RollingUpdate", "rollingUpdate": update},

@@ -27,6 +27,8 @@ DASHBOARD_PORT: Final = 8080
 COMPONENT: Final = "app.kubernetes.io/component"
 MANAGED_BY: Final = "app.kubernetes.io/managed-by"
 MANAGER: Final = "anvilmq-operator"
+IMAGE: Final = f"{model.GROUP}/image"
+"""Annotation on a broker's workload that records the requested image, which a webhook may rewrite in the pod template."""
 
 SELECTOR: Final = {
     "app.kubernetes.io/name": "anvilmq",

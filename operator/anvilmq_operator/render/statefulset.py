@@ -25,7 +25,7 @@ def stateful_set(names: n.Names, broker: EffectiveBroker, volume: Volume) -> dic
     return {
         "apiVersion": "apps/v1",
         "kind": "StatefulSet",
-        "metadata": names.metadata(n.NAME),
+        "metadata": names.metadata(n.NAME, annotations={n.IMAGE: broker.image}),
         "spec": {
             "replicas": 0 if broker.spec.suspend else 1,
             "serviceName": n.HEADLESS,

@@ -14,6 +14,6 @@ BACKUP_CLAIM = {
 
 
 def follow(kubectl, script):
-    """Run commands from the guide in the test's namespace."""
+    """Run commands from the guide in the test's namespace, and return their output."""
     command = f"kubectl --context=kind-{settings.CLUSTER_NAME} --namespace={kubectl.namespace} "
-    run("bash", "-ec", script.replace("kubectl ", command), timeout=300)
+    return run("bash", "-ec", script.replace("kubectl ", command), timeout=300)

@@ -221,6 +221,22 @@ tests:
           `kubectl taint node n1 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute`.
   - {eval_time: 8m, alertname: AnvilMQBrokerNodeLost, exp_alerts: []}
 
+- name: only a failed upgrade fires
+  interval: 1m
+  input_series:
+  - series: 'anvilmq_operator_broker_upgrade{namespace="system", broker_namespace="shop", state="failed"}'
+    values: 1+0x5
+  - series: 'anvilmq_operator_broker_upgrade{namespace="system", broker_namespace="mail", state="waiting"}'
+    values: 1+0x5
+  alert_rule_test:
+  - eval_time: 2m
+    alertname: AnvilMQBrokerUpgradeFailed
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: shop}
+      exp_annotations:
+        summary: The broker in shop did not become ready with its new image, which can stop the upgrade of the others.
+        description: Run `kubectl -n shop describe brokers.anvilmq.io default` to see the cause.
+
 - name: held groups, internal errors and old snapshots
   interval: 1m
   input_series:

@@ -43,7 +43,11 @@ RELAYS_ONLY = {"anvilmq_outbox_rows", "anvilmq_outbox_oldest_row_age_seconds"}
 """tests/e2e/processes/test_outbox_relay.py checks these metrics."""
 GROUPS_ONLY = {'anvilmq_groups{state="halted"}'}
 OVERDUE_TEST_ONLY = {"anvilmq_jobs_blocked", "anvilmq_operator_scheduler_overdue_timestamp_seconds"}
-OPERATOR_ONLY = {'up{job="anvilmq-operator"}', "anvilmq_operator_broker_node_lost"}
+OPERATOR_ONLY = {
+    'up{job="anvilmq-operator"}',
+    "anvilmq_operator_broker_node_lost",
+    'anvilmq_operator_broker_upgrade{state="failed"}',
+}
 SCHEDULER = """
 apiVersion: anvilmq.io/v1alpha1
 kind: JobScheduler

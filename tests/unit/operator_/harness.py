@@ -208,6 +208,7 @@ class OperatorHarness:
             "currentRevision": "anvilmq-1",
             "updateRevision": "anvilmq-1",
             "replicas": replicas,
+            "updatedReplicas": replicas,
             "readyReplicas": replicas if ready else 0,
         }
 
@@ -269,9 +270,8 @@ def check_statuses(api: FakeApi) -> None:
             assert item["observedGeneration"]
         types = {str(place[0]) for place in TABLE[kind]}
         if result["Reconciling"]["reason"] not in ("Paused", "Deleting"):
-            assert set(result) >= types - {"RunsHealthy", "Overdue", "DatabaseAvailable", "Reachable"}, (
-                f"{kind}: {sorted(result)}"
-            )
+            optional = {"RunsHealthy", "Overdue", "DatabaseAvailable", "Reachable", "UpToDate"}
+            assert set(result) >= types - optional, f"{kind}: {sorted(result)}"
         both = {name for name in ("Stalled", "Reconciling") if result.get(name, {}).get("status") == "True"}
         assert len(both) < 2, f"{kind}: {result}"
 

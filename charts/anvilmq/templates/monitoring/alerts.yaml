@@ -41,6 +41,16 @@ spec:
         description: >-
           Confirm that the node's machine is powered off, or data can be corrupted. Then run
           `kubectl taint node {{ $node }} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute`.
+    - alert: AnvilMQBrokerUpgradeFailed
+      expr: |
+        max by (namespace) (
+          label_replace(anvilmq_operator_broker_upgrade{state="failed"}, "namespace", "$1", "broker_namespace", "(.+)")
+        )
+      for: 1m
+      labels: {severity: warning}
+      annotations:
+        summary: The broker in {{ $namespace }} did not become ready with its new image, which can stop the upgrade of the others.
+        description: Run `kubectl -n {{ $namespace }} describe brokers.anvilmq.io default` to see the cause.
     - alert: AnvilMQOperatorDown
       # An operator without a pod has no series, so look for brokers that are scraped while no operator is.
       expr: count(up{job=~"anvilmq-(broker|operator)"}) unless count(up{job="anvilmq-operator"} == 1)

@@ -9,7 +9,7 @@ from anvilmq import errors
 from anvilmq.manifests import field_paths
 from anvilmq_operator import model
 from anvilmq_operator.controllers.context import Context
-from anvilmq_operator.plan import verdicts
+from anvilmq_operator.plan import verdicts, view
 from anvilmq_operator.plan.definition import Stored
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerView
@@ -44,7 +44,7 @@ class Kind(ABC):
 
     def verdict(self, error: errors.AnvilError) -> Verdict:
         """Translate a broker's error."""
-        verdict = verdicts.from_error(error)
+        verdict = view.unless_upgrading(verdicts.from_error(error), self.broker)
         return Verdict(verdict.reason, self.with_manifest_fields(verdict.message))
 
     def with_manifest_fields(self, message: str) -> str:

@@ -263,6 +263,10 @@ def test_common_labels_reach_every_object_without_changing_the_selector():
         ].items()
 
 
+def test_upgrade_limit_of_zero_reaches_the_operator():
+    assert "--max-concurrent-upgrades=0\n" in chart.render("--set=maxConcurrentUpgrades=0")
+
+
 def test_notice_values_reach_the_operators_settings():
     values = {"clusterName": "prod: eu/1", "dashboardUrl": "https://{namespace}.example.com", "repeatSeconds": 86400}
     rendered = objects(chart.render(f"--set-json=notices={json.dumps(values)}"))

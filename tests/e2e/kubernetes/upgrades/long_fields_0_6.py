@@ -89,7 +89,7 @@ def test_upgrade_can_be_undone_as_the_guide_says(old_image, kubectl):
     wait_for(release.NEW_TAG)
     add_job()
 
-    (block,) = snippets.read(backups.GUIDE, "### Undo an upgrade", "### Restore from another location")
+    _, block = snippets.read(backups.GUIDE, "### Undo an upgrade", "### Restore from another location")
     backups.follow(kubectl, block.text.replace("EARLIER_IMAGE", old_image).replace("NAME.db", name))
 
     wait_for(release.TAG)

@@ -43,6 +43,7 @@ async def test_objects_are_applied_in_order_before_the_status(harness: OperatorH
     assert harness.conditions("Broker", "default") == {
         "Ready": "False/PodNotReady",
         "Reachable": "Unknown/NotServing",
+        "UpToDate": "True/Current",
         "Reconciling": "True/Progressing",
         "Stalled": "False/OK",
         "Suspended": "False/Active",
@@ -58,6 +59,7 @@ async def test_ready_broker_reports_its_version_and_endpoint(harness: OperatorHa
     assert harness.conditions("Broker", "default") == {
         "Ready": "True/Available",
         "Reachable": "True/Responding",
+        "UpToDate": "True/Current",
         "Reconciling": "False/Done",
         "Stalled": "False/OK",
         "Suspended": "False/Active",
@@ -177,6 +179,7 @@ async def test_a_suspended_broker_has_no_pod_and_is_not_ready(harness: OperatorH
     assert harness.conditions("Broker", "default") == {
         "Ready": "False/Suspended",
         "Reachable": "Unknown/NotServing",
+        "UpToDate": "True/Current",
         "Reconciling": "False/Done",
         "Stalled": "False/OK",
         "Suspended": "True/SpecSuspended",

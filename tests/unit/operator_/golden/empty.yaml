@@ -175,6 +175,8 @@ metadata:
     uid: uid-1
     controller: true
     blockOwnerDeletion: true
+  annotations:
+    anvilmq.io/image: registry.test/broker:1
 spec:
   replicas: 1
   serviceName: anvilmq-headless

@@ -228,6 +228,8 @@ metadata:
     uid: uid-1
     controller: true
     blockOwnerDeletion: true
+  annotations:
+    anvilmq.io/image: registry.test/broker:0.3.1
 spec:
   replicas: 1
   serviceName: anvilmq-headless

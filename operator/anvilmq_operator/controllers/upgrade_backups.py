@@ -1,0 +1,105 @@
+"""Backs up a broker before its image changes. The call has its own key in the work queue, so it delays nothing else."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec.structs import replace
+
+from anvilmq import errors
+from anvilmq_operator import conditions, model
+from anvilmq_operator.clients.rpc import Brokers
+from anvilmq_operator.clock import Clock
+from anvilmq_operator.plan.image_changes import LABEL, ImageChange
+from anvilmq_operator.settings import Settings
+from anvilmq_proto.v1.system_service_pb2 import CreateBackupRequest, GetStorageInfoRequest
+
+BACKUP: Final = "Backup"
+"""The value of `Key.kind` for a backup. The key's name is the new image."""
+_FAILURES: Final = ("STORAGE_FULL", "STORAGE_OPERATION_FAILED", "STORE_UNSUPPORTED")
+
+
+@dataclass
+class _Backup:
+    """A requested backup. `change` receives its result, and `deadline_ms` uses the monotonic clock."""
+
+    change: ImageChange
+    deadline_ms: float
+    is_calling: bool = False
+
+
+class UpgradeBackups:
+    """Makes one backup for each pending change of an image."""
+
+    def __init__(self, settings: Settings, brokers: Brokers, clock: Clock, queue: Callable[[model.Key], None]) -> None:
+        self._timeout_s = settings.upgrade_timeout_seconds
+        self._brokers = brokers
+        self._clock = clock
+        self._queue = queue
+        self._backups: dict[str, _Backup] = {}
+
+    def poll(self, namespace: str, change: ImageChange, *, can_start: bool) -> ImageChange:
+        """Request the backup of a pending change, and return the change with its result if there is one."""
+        now_ms = self._clock.monotonic_ms()
+        backup = self._backups.get(namespace)
+        if backup is None or replace(backup.change, backup="", message="") != change:
+            # The limit starts again after a restart of the operator, so that its downtime cannot cost the backup.
+            backup = _Backup(change, now_ms + self._timeout_s * 1_000)
+            self._backups[namespace] = backup
+        if not backup.change.is_pending:
+            return backup.change
+        if now_ms >= backup.deadline_ms:
+            return change.without_backup(f"it did not finish within {self._timeout_s:g} seconds")
+        if can_start and not backup.is_calling:
+            self._queue(model.Key(BACKUP, namespace, change.image))
+        return change
+
+    def fail(self, namespace: str, cause: str) -> None:
+        """Give up a requested backup, and let the change go ahead."""
+        backup = self._backups.get(namespace)
+        if backup is not None and backup.change.is_pending:
+            backup.change = backup.change.without_backup(cause)
+            self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
+
+    def forget(self, namespace: str) -> None:
+        """Stop caring about a namespace's backup."""
+        self._backups.pop(namespace, None)
+
+    async def run(self, key: model.Key) -> None:
+        """Try to make a requested backup. If the broker is busy or unreachable, the next `poll` tries again."""
+        backup = self._backups.get(key.namespace)
+        if backup is None or backup.change.image != key.name or not backup.change.is_pending:
+            return
+        backup.is_calling = True
+        try:
+            name = await self._find_earlier(key.namespace, backup.change) or await self._create(key.namespace)
+            backup.change = replace(backup.change, backup=name)
+        except errors.AnvilError as error:
+            if not _is_final(error):
+                return
+            backup.change = backup.change.without_backup(f"it failed: {error}")
+        finally:
+            backup.is_calling = False
+        self._queue(model.Key(model.BROKER, key.namespace, model.BROKER_NAME))
+
+    async def _find_earlier(self, namespace: str, change: ImageChange) -> str:
+        """Return the backup of an earlier call whose response was lost, or an empty string."""
+        request = GetStorageInfoRequest(skip_counts=True)
+        info = await self._brokers.call(namespace, "GetStorageInfo", lambda admin: admin.get_storage_info(request))
+        is_recent = info.last_backup_at_ms >= (conditions.parse_ms(change.time) or 0)
+        return info.last_backup_path if is_recent and info.last_backup_path.endswith(f"-{LABEL}.db") else ""
+
+    async def _create(self, namespace: str) -> str:
+        request = CreateBackupRequest(label=LABEL)
+        response = await self._brokers.call(
+            namespace, "CreateBackup", lambda admin: admin.create_backup(request, timeout_s=self._timeout_s)
+        )
+        return str(response.path)[:255]
+
+
+def _is_final(error: errors.AnvilError) -> bool:
+    if isinstance(error, errors.Unimplemented | errors.PermissionDenied):
+        return True
+    return isinstance(error, errors.CallError) and error.reason in _FAILURES

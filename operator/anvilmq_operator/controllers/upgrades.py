@@ -1,0 +1,248 @@
+"""Follows every Broker's part in an upgrade, and tells each reconciliation which image to use."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from anvilmq_operator import conditions, model
+from anvilmq_operator.clients.rpc import Brokers
+from anvilmq_operator.clock import Clock
+from anvilmq_operator.conditions import DesiredCondition
+from anvilmq_operator.controllers.registry import Registry
+from anvilmq_operator.controllers.upgrade_backups import UpgradeBackups
+from anvilmq_operator.plan import image_changes, migration, upgrade
+from anvilmq_operator.plan.broker import Observed
+from anvilmq_operator.plan.image_changes import Changes
+from anvilmq_operator.plan.upgrade import Member, Policy, Progress, Turn
+from anvilmq_operator.reasons import Condition, Reason
+from anvilmq_operator.settings import Settings
+from anvilmq_operator.telemetry import Telemetry
+
+
+class Step(msgspec.Struct, frozen=True):
+    """The image that a reconciliation must use. During a backup, it is still the previous one."""
+
+    image: str
+    condition: DesiredCondition
+    is_backing_up: bool
+
+
+@dataclass
+class _Followed:
+    """A Broker that exists. Its turn and its changes are read from the status only once, because watch events lag.
+
+    Attributes:
+        is_blocked: Whether its last reconciliation ended before it could have taken a turn.
+        is_too_old: Whether its own spec needs a newer broker.
+    """
+
+    uid: str
+    member: Member
+    changes: Changes
+    is_blocked: bool = False
+    is_too_old: bool = False
+
+
+class Upgrades:
+    """Hands out turns. No method awaits, so two reconciliations cannot take the same place."""
+
+    def __init__(
+        self, settings: Settings, brokers: Brokers, registry: Registry, clock: Clock, queue: Callable[[model.Key], None]
+    ) -> None:
+        image = settings.broker_defaults.image or settings.broker_image
+        self._policy = Policy(image, settings.max_concurrent_upgrades, settings.upgrade_timeout_seconds * 1_000)
+        self._registry = registry
+        self._clock = clock
+        self._queue = queue
+        self._followed: dict[str, _Followed] = {}
+        self._announced = Progress()
+        self.backups = UpgradeBackups(settings, brokers, clock, queue)
+
+    def load(self, broker: model.Resource) -> None:
+        """Record a Broker's state. Every Broker must be loaded before the first one is reconciled."""
+        namespace = broker.key.namespace
+        followed = self._followed.get(namespace)
+        if followed is None or followed.uid != broker.uid:
+            followed = _from_status(broker)
+            self._followed[namespace] = followed
+        followed.member = _read(broker, followed.member)
+        if followed.is_blocked or _is_absent(broker):
+            followed.member = upgrade.set_aside(followed.member)
+        if broker.is_paused:
+            self._abandon_backup(followed)
+
+    def observe(self, broker: model.Resource) -> None:
+        """Record a Broker's state, and queue the Brokers that this affects."""
+        before = self._followed.get(broker.key.namespace)
+        member = before.member if before else None
+        self.load(broker)
+        if self._followed[broker.key.namespace].member != member:
+            self._announce()
+
+    def forget(self, namespace: str) -> None:
+        """Stop following a deleted Broker."""
+        self.backups.forget(namespace)
+        if self._followed.pop(namespace, None) is not None:
+            self._announce()
+
+    def set_blocked(self, namespace: str) -> None:
+        """Let the others pass a Broker that cannot be reconciled, until its next `advance`."""
+        followed = self._followed.get(namespace)
+        if followed is not None and not followed.is_blocked:
+            followed.is_blocked = True
+            followed.member = upgrade.set_aside(followed.member)
+            self._abandon_backup(followed)
+            self._announce()
+
+    def set_too_old(self, namespace: str, *, is_too_old: bool) -> None:
+        """Record whether a Broker's own spec needs a newer broker."""
+        if followed := self._followed.get(namespace):
+            followed.is_too_old = is_too_old
+
+    def is_in_turn(self, namespace: str) -> bool:
+        """Return whether a Broker's turn has started and has no result yet."""
+        followed = self._followed.get(namespace)
+        return followed is not None and upgrade.is_in_turn(followed.member, self._policy)
+
+    def awaits_result(self, namespace: str) -> bool:
+        """Return whether a Broker's turn would succeed if it ran its image. A failed turn still can."""
+        followed = self._followed.get(namespace)
+        turn = followed.member.turn if followed else None
+        return turn is not None and turn.phase is not upgrade.Phase.SUCCEEDED
+
+    def is_coming(self, namespace: str) -> bool:
+        """Return whether a namespace will get a newer broker without anyone's help."""
+        followed = self._followed.get(namespace)
+        if followed is None or followed.member.is_absent:
+            return False
+        if upgrade.is_waiting(followed.member, self._policy):
+            members = [one.member for one in self._followed.values()]
+            return not upgrade.progress(members, self._policy, self._clock.wall_ms()).is_stopped
+        return self.is_in_turn(namespace)
+
+    def advance(self, observed: Observed, spec: model.BrokerSpec, *, is_running: bool) -> Step:
+        """Decide a Broker's image. Save its `with_records` status before changing its workload."""
+        namespace = observed.broker.key.namespace
+        now_ms = self._clock.wall_ms()
+        if followed := self._followed.get(namespace):
+            followed.is_blocked = False
+        self.load(observed.broker)
+        followed = self._followed[namespace]
+        current = image_changes.current_image(observed)
+        is_healthy = followed.member.is_healthy and observed.serves
+        member = replace(followed.member, image=current, is_healthy=is_healthy)
+        followed.member = member
+
+        state = self._progress()
+        decision = upgrade.decide(member, state, self._policy, now_ms, is_running=is_running)
+        is_bystander = namespace in state.bystanders and not member.was_pinned
+        if is_bystander and image_changes.is_restarting(observed, spec, now_ms):
+            decision = upgrade.Decision(current, member.turn)  # A brief outage must not cost it its backup.
+        is_backing_up = self._back_up(followed, observed, spec, decision.image)
+        turn = decision.turn if is_backing_up else upgrade.after_backup(decision.turn, self._policy, now_ms)
+        followed.member = replace(member, turn=turn)
+        if followed.member != member or upgrade.is_waiting(member, self._policy):
+            state = self._announce()
+        condition = upgrade.condition(followed.member, decision.image, state, self._policy, is_backing_up=is_backing_up)
+        return Step(current if is_backing_up else decision.image, condition, is_backing_up)
+
+    def note_image(self, namespace: str, image: str) -> None:
+        """Record the image that a Broker's workload has at the end of a reconciliation."""
+        if followed := self._followed.get(namespace):
+            followed.member = replace(followed.member, image=image)
+            followed.changes = image_changes.with_applied(followed.changes, image)
+
+    def with_records(self, broker: model.Resource, status: dict[str, Any]) -> dict[str, Any]:
+        """Return a status with the Broker's current turn and changes of its image."""
+        followed = self._followed.get(broker.key.namespace)
+        if followed is None or followed.uid != broker.uid:
+            return status
+        records = {
+            "upgrade": msgspec.to_builtins(followed.member.turn),
+            "imageChanges": [msgspec.to_builtins(change) for change in followed.changes],
+        }
+        kept = {name: value for name, value in status.items() if name not in records}
+        return kept | {name: value for name, value in records.items() if value}
+
+    def measure(self, telemetry: Telemetry) -> None:
+        """Publish the state of each Broker whose upgrade is unfinished."""
+        telemetry.upgrades.clear()
+        for namespace, followed in self._followed.items():
+            if upgrade.has_failed(followed.member, self._policy, self._clock.wall_ms()):
+                telemetry.upgrades.labels(namespace, "failed").set(1)
+            elif upgrade.is_in_turn(followed.member, self._policy):
+                telemetry.upgrades.labels(namespace, "upgrading").set(1)
+            elif upgrade.is_waiting(followed.member, self._policy):
+                telemetry.upgrades.labels(namespace, "waiting").set(1)
+
+    def _back_up(self, followed: _Followed, observed: Observed, spec: model.BrokerSpec, image: str) -> bool:
+        """Update the changes of a Broker's image, and return whether the latest is waiting for its backup."""
+        namespace = followed.member.namespace
+        changes = image_changes.updated(followed.changes, observed, spec, image, self._clock.wall_ms())
+        if changes and changes[0].is_pending:
+            latest = self.backups.poll(namespace, changes[0], can_start=image_changes.can_back_up(observed, spec))
+            changes = (latest, *changes[1:])
+        followed.changes = changes
+        if changes and changes[0].is_pending:
+            return True
+        self.backups.forget(namespace)
+        return False
+
+    def _abandon_backup(self, followed: _Followed) -> None:
+        """Drop a change that is waiting for its backup, which could be long out of date by the Broker's next turn."""
+        followed.changes = tuple(change for change in followed.changes if not change.is_pending)
+        self.backups.forget(followed.member.namespace)
+
+    def _progress(self) -> Progress:
+        members = [followed.member for followed in self._followed.values()]
+        if any(upgrade.is_waiting(member, self._policy) for member in members):
+            needed = self._registry.needing_newer_broker()
+            needed |= {namespace for namespace, followed in self._followed.items() if followed.is_too_old}
+            members = [replace(member, is_needed=member.namespace in needed) for member in members]
+        return upgrade.progress(members, self._policy, self._clock.wall_ms())
+
+    def _announce(self) -> Progress:
+        """Queue the Brokers that can now proceed, or whose condition has changed."""
+        before = self._announced
+        state = self._progress()
+        self._announced = state
+        affected = set((state.next_turns - before.next_turns) | (state.bystanders - before.bystanders))
+        if state.is_stopped != before.is_stopped:
+            affected |= {name for name, one in self._followed.items() if upgrade.is_waiting(one.member, self._policy)}
+        for namespace in affected:
+            self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
+        return state
+
+
+def _from_status(broker: model.Resource) -> _Followed:
+    image = broker.status.get("image", "")
+    turn = msgspec.convert(broker.status.get("upgrade"), Turn | None)
+    changes = msgspec.convert(broker.status.get("imageChanges", ()), Changes)
+    if turn is not None and turn.image != image and changes and changes[0].applied and changes[0].image != image:
+        turn = None  # After `helm rollback`, an earlier operator has changed the image and kept these records.
+    return _Followed(broker.uid, Member(broker.key.namespace, image, turn=turn), changes)
+
+
+def _read(broker: model.Resource, member: Member) -> Member:
+    """Update a member from a Broker's spec and conditions."""
+    status = broker.status
+    # A newer image is the remedy for BrokerTooOld.
+    is_stalled = conditions.reason_of(status, Condition.STALLED) not in (Reason.OK, Reason.BROKER_TOO_OLD)
+    is_unreachable = conditions.reason_of(status, Condition.REACHABLE) == Reason.UNREACHABLE
+    return replace(
+        member,
+        pinned_image=broker.spec.get("image") or "",
+        was_pinned=conditions.reason_of(status, Condition.UP_TO_DATE) == Reason.PINNED,
+        is_healthy=conditions.is_true(status, Condition.READY) and not (is_stalled or is_unreachable),
+        is_absent=False,
+    )
+
+
+def _is_absent(broker: model.Resource) -> bool:
+    is_suspended = bool(broker.spec.get("suspend"))
+    return broker.deleting or broker.is_paused or is_suspended or migration.is_reported(broker.status)

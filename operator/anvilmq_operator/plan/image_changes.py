@@ -1,0 +1,120 @@
+"""Keeps `status.imageChanges`, which records the backup that precedes each change of a Broker's image."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from anvilmq_operator import conditions, model
+from anvilmq_operator.plan import pods, rollout
+from anvilmq_operator.plan.broker import Observed
+from anvilmq_operator.reasons import Condition, Reason
+from anvilmq_operator.render import backup
+
+LABEL: Final = "before-upgrade"
+MAX_CHANGES: Final = 4
+"""A rollback or a fixed image is a change too, and must not displace the backup from before the upgrade."""
+RESTART_MS: Final = 120_000
+"""A broker that has been unready for less than this is expected back."""
+_MAX_MESSAGE: Final = 1_024
+
+
+class ImageChange(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
+    """One change of the image. Once it can be applied, it has either a `backup` or a `message`."""
+
+    previous_image: str
+    image: str
+    time: str
+    backup: str = ""
+    message: str = ""
+    applied: bool = False
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether the change is waiting for its backup."""
+        return not (self.backup or self.message)
+
+    def without_backup(self, cause: str) -> ImageChange:
+        """Record why the change goes ahead without a backup."""
+        return msgspec.structs.replace(self, message=f"there is no backup, because {cause}"[:_MAX_MESSAGE])
+
+
+Changes = tuple[ImageChange, ...]
+"""The latest changes, newest first."""
+
+
+def current_image(observed: Observed) -> str:
+    """Return the image that the broker has been given, or an empty string if the Broker is new."""
+    if observed.workload is not None:
+        return rollout.requested_image(observed.workload)
+    # The workload is also missing during a migration or the expansion of a volume.
+    return str(observed.broker.status.get("image", ""))
+
+
+def updated(changes: Changes, observed: Observed, spec: model.BrokerSpec, image: str, now_ms: int) -> Changes:
+    """Return the changes of a Broker that should have `image`."""
+    current = current_image(observed)
+    changes = with_applied(changes, current)
+    # A change that was given up is dropped. If it is requested again, it needs a fresh backup.
+    earlier = tuple(change for change in changes if change.applied)
+    if current in ("", image):
+        return earlier
+    if changes and not changes[0].applied and (changes[0].previous_image, changes[0].image) == (current, image):
+        change = changes[0]
+        cause = _lasting_obstacle(observed, spec)
+    else:
+        change = ImageChange(current, image, conditions.rfc3339(now_ms))
+        cause = _lasting_obstacle(observed, spec) or _outage(observed)
+    if change.is_pending and cause:
+        change = change.without_backup(cause)
+    return (change, *earlier)[:MAX_CHANGES]
+
+
+def with_applied(changes: Changes, current: str) -> Changes:
+    """Mark the latest change once the workload has its image."""
+    if not changes or changes[0].image != current or changes[0].is_pending:
+        return changes
+    return (msgspec.structs.replace(changes[0], applied=True), *changes[1:])
+
+
+def is_restarting(observed: Observed, spec: model.BrokerSpec, now_ms: int) -> bool:
+    """Return whether a broker that cannot be backed up now probably can soon, for example after a drain."""
+    status = observed.broker.status
+    if observed.serves or _lasting_obstacle(observed, spec):
+        return False
+    if "version" not in status or conditions.is_true(status, Condition.STALLED):
+        return False
+    if conditions.is_true(status, Condition.READY):
+        return True
+    unready_ms = conditions.parse_ms(conditions.find(status, Condition.READY).get("lastTransitionTime")) or 0
+    return now_ms - unready_ms < RESTART_MS
+
+
+def has_backup_location(observed: Observed, spec: model.BrokerSpec) -> bool:
+    """Return whether the pod template has the location in `spec.backup`, which may be as new as the image."""
+    if observed.stateful_set is None:
+        return False
+    expected = {"name": backup.LOCATION, "value": backup.settings(spec.backup).get(backup.LOCATION)}
+    containers = observed.stateful_set["spec"]["template"]["spec"]["containers"]
+    return any(expected in container.get("env", ()) for container in containers)
+
+
+def can_back_up(observed: Observed, spec: model.BrokerSpec) -> bool:
+    """Return whether the running pod would write a backup to the location in `spec.backup`."""
+    return has_backup_location(observed, spec) and observed.serves and pods.is_settled(observed.stateful_set)
+
+
+def _lasting_obstacle(observed: Observed, spec: model.BrokerSpec) -> str:
+    if observed.deployment is not None:
+        return "the data is in PostgreSQL"
+    if spec.backup is None:
+        return "spec.backup is not set"
+    if spec.suspend:
+        return "the Broker is suspended"
+    return ""
+
+
+def _outage(observed: Observed) -> str:
+    is_unreachable = conditions.reason_of(observed.broker.status, Condition.REACHABLE) == Reason.UNREACHABLE
+    return "the broker was not responding" if is_unreachable or not observed.serves else ""

@@ -1,0 +1,238 @@
+"""Paces the move of the Brokers to a new default image. The operator's DESIGN.md describes these rules."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from enum import StrEnum
+
+import msgspec
+
+from anvilmq_operator import conditions
+from anvilmq_operator.conditions import DesiredCondition
+from anvilmq_operator.reasons import Condition, Reason, Status
+
+
+class Phase(StrEnum):
+    """Values of `status.upgrade.phase`."""
+
+    BACKING_UP = "BackingUp"
+    RESTARTING = "Restarting"
+    SUCCEEDED = "Succeeded"
+    FAILED = "Failed"
+
+
+class Turn(msgspec.Struct, frozen=True):
+    """The value of `status.upgrade`. `time` is when the turn entered its phase."""
+
+    image: str
+    phase: Phase
+    time: str
+
+
+class Member(msgspec.Struct, frozen=True):
+    """What the upgrade needs to know about one Broker.
+
+    Attributes:
+        image: The image of its workload, or an empty string for a new Broker.
+        pinned_image: The value of `spec.image`.
+        was_pinned: Whether `spec.image` was set at its last reconciliation.
+        is_healthy: Whether it is ready and not stalled, so that a failure would be the image's fault.
+        is_absent: Whether it cannot restart now, for example because it is paused or suspended.
+        is_needed: Whether a resource in its namespace needs a newer broker.
+    """
+
+    namespace: str
+    image: str = ""
+    pinned_image: str = ""
+    was_pinned: bool = False
+    is_healthy: bool = True
+    is_absent: bool = False
+    is_needed: bool = False
+    turn: Turn | None = None
+
+
+class Policy(msgspec.Struct, frozen=True):
+    """The settings of an upgrade. With a `limit` of 0, every Broker is upgraded at once."""
+
+    image: str
+    limit: int
+    timeout_ms: float
+
+
+class Progress(msgspec.Struct, frozen=True):
+    """The state of the whole upgrade.
+
+    Attributes:
+        is_proven: Whether some Broker's turn has succeeded.
+        is_stopped: Whether failed turns keep any other from starting.
+        next_turns: The namespaces whose turn can start now.
+        bystanders: The namespaces that get the image now without a turn, because they could not prove it.
+    """
+
+    is_proven: bool = False
+    is_stopped: bool = False
+    next_turns: frozenset[str] = frozenset()
+    bystanders: frozenset[str] = frozenset()
+
+
+class Decision(msgspec.Struct, frozen=True):
+    """The image that a Broker should have now, and the turn to record before it gets that image."""
+
+    image: str
+    turn: Turn | None = None
+
+
+def progress(members: Collection[Member], policy: Policy, now_ms: int) -> Progress:
+    """Work out whose turn it is."""
+    started = [member for member in members if _phase(member, policy) is not None]
+    is_proven = any(_phase(member, policy) is Phase.SUCCEEDED for member in started)
+    unfinished = [member for member in started if _phase(member, policy) is not Phase.SUCCEEDED]
+    if is_proven:
+        # Until then, even a Broker that its user has taken aside counts. Undoing one failure must not cause the next.
+        unfinished = [member for member in unfinished if not member.is_absent and _follows(member, policy)]
+    failed = [member for member in unfinished if has_failed(member, policy, now_ms)]
+
+    waiting = [member for member in members if is_waiting(member, policy)]
+    retries = {member.namespace for member in waiting if _failed_before(member) and not member.is_absent}
+    others = [member for member in waiting if member.namespace not in retries]
+    line = [member for member in others if member.is_healthy and not member.is_absent]
+    line.sort(key=lambda member: (not member.is_needed, member.namespace))
+    bystanders = {member.namespace for member in others if member.is_absent or not member.is_healthy}
+
+    if policy.limit == 0:
+        places = len(members) + 1
+    elif is_proven:
+        places = policy.limit
+    else:
+        places = 1
+    free_places = max(0, places - len(unfinished) - len(retries))
+    next_turns = retries | {member.namespace for member in line[:free_places]}
+    has_candidate = bool(unfinished or next_turns)
+    if has_candidate and not is_proven and policy.limit != 0:
+        bystanders = set()
+    is_stopped = len(failed) >= places and len(failed) == len(unfinished)
+    return Progress(is_proven, is_stopped, frozenset(next_turns), frozenset(bystanders))
+
+
+def decide(member: Member, state: Progress, policy: Policy, now_ms: int, *, is_running: bool) -> Decision:
+    """Advance one Broker. `is_running` is true if every replica runs `member.image` and responds."""
+    if not _follows(member, policy):
+        return Decision(member.pinned_image, _turn_after_pinning(member, state, policy, now_ms))
+    is_outdated = member.image not in ("", policy.image)
+    phase = _phase(member, policy)
+    is_unpinned = member.was_pinned and not member.pinned_image
+    if is_outdated and (is_unpinned or (member.pinned_image and phase is None)):
+        # An edit of spec.image does not wait. Its result counts, which lets a user choose the first Broker.
+        can_prove = member.is_healthy and not member.is_absent
+        return Decision(policy.image, _enter(Phase.BACKING_UP, policy, now_ms) if can_prove else None)
+    if phase is not None:
+        return Decision(policy.image, _continue(member, policy, now_ms, is_running=is_running and not is_outdated))
+    if not is_outdated or member.namespace in state.bystanders:
+        return Decision(policy.image)
+    if member.namespace in state.next_turns:
+        return Decision(policy.image, _enter(Phase.BACKING_UP, policy, now_ms))
+    # An earlier success is forgotten, so that it cannot vouch for a rollback to its image.
+    return Decision(member.image, member.turn if _failed_before(member) else None)
+
+
+def after_backup(turn: Turn | None, policy: Policy, now_ms: int) -> Turn | None:
+    """Start the time limit of a turn whose backup has ended or is not needed."""
+    if turn is not None and turn.phase is Phase.BACKING_UP:
+        return _enter(Phase.RESTARTING, policy, now_ms)
+    return turn
+
+
+def set_aside(member: Member) -> Member:
+    """Mark a Broker as absent. It gives up a turn that has not changed its image yet."""
+    is_untouched = member.turn is not None and member.turn.phase is Phase.BACKING_UP
+    return msgspec.structs.replace(member, is_absent=True, turn=None if is_untouched else member.turn)
+
+
+def is_waiting(member: Member, policy: Policy) -> bool:
+    """Return whether a Broker has yet to get the default image or a turn."""
+    is_outdated = member.image not in ("", policy.image)
+    return is_outdated and not member.pinned_image and _phase(member, policy) is None
+
+
+def is_in_turn(member: Member, policy: Policy) -> bool:
+    """Return whether a Broker's turn has started and has no result yet."""
+    return _phase(member, policy) in (Phase.BACKING_UP, Phase.RESTARTING)
+
+
+def has_failed(member: Member, policy: Policy, now_ms: int) -> bool:
+    """Return whether a Broker's turn has failed. An absent Broker may be unable to record that."""
+    if member.is_absent and _is_overdue(member, policy, now_ms):
+        return True
+    return _phase(member, policy) is Phase.FAILED
+
+
+def condition(member: Member, image: str, state: Progress, policy: Policy, *, is_backing_up: bool) -> DesiredCondition:
+    """Build the UpToDate condition of a Broker that is given `image`. It never names another tenant's namespace."""
+    phase = _phase(member, policy)
+    if phase is Phase.FAILED:
+        message = f"the broker did not become ready with {policy.image} during its turn"
+        if not state.is_proven and policy.limit != 0:
+            message += ", so no other broker is upgraded"
+        return _outdated(Reason.UPGRADE_FAILED, message)
+    if is_backing_up:
+        return _outdated(Reason.BACKING_UP, "the broker is being backed up before its image changes")
+    if phase is Phase.RESTARTING:
+        return _outdated(Reason.UPGRADING, f"the broker is restarting with {policy.image}")
+    if member.pinned_image:
+        return DesiredCondition(Condition.UP_TO_DATE, Status.TRUE, Reason.PINNED, "spec.image selects the image")
+    if image == policy.image:
+        return DesiredCondition(Condition.UP_TO_DATE, Status.TRUE, Reason.CURRENT)
+    if state.is_stopped:
+        message = f"the upgrade to {policy.image} has stopped after a failure elsewhere; this broker keeps its image"
+        return _outdated(Reason.UPGRADE_STOPPED, message)
+    return _outdated(Reason.AWAITING_TURN, f"the broker keeps its image until its turn to get {policy.image}")
+
+
+def _outdated(reason: Reason, message: str) -> DesiredCondition:
+    return DesiredCondition(Condition.UP_TO_DATE, Status.FALSE, reason, message)
+
+
+def _phase(member: Member, policy: Policy) -> Phase | None:
+    """Return the phase of a Broker's turn in this upgrade, if it has had one."""
+    if member.turn is None or member.turn.image != policy.image:
+        return None
+    return member.turn.phase
+
+
+def _follows(member: Member, policy: Policy) -> bool:
+    return member.pinned_image in ("", policy.image)
+
+
+def _failed_before(member: Member) -> bool:
+    """Return whether a waiting Broker's turn with an earlier image did not succeed."""
+    return member.turn is not None and member.turn.phase in (Phase.RESTARTING, Phase.FAILED)
+
+
+def _is_overdue(member: Member, policy: Policy, now_ms: int) -> bool:
+    if member.turn is None or _phase(member, policy) is not Phase.RESTARTING:
+        return False
+    return now_ms - (conditions.parse_ms(member.turn.time) or 0) >= policy.timeout_ms
+
+
+def _enter(phase: Phase, policy: Policy, now_ms: int) -> Turn:
+    return Turn(policy.image, phase, conditions.rfc3339(now_ms))
+
+
+def _continue(member: Member, policy: Policy, now_ms: int, *, is_running: bool) -> Turn | None:
+    if is_running and _phase(member, policy) is not Phase.SUCCEEDED:
+        return _enter(Phase.SUCCEEDED, policy, now_ms)
+    if _is_overdue(member, policy, now_ms):
+        return _enter(Phase.FAILED, policy, now_ms)
+    return member.turn
+
+
+def _turn_after_pinning(member: Member, state: Progress, policy: Policy, now_ms: int) -> Turn | None:
+    """Return the turn of a Broker whose user has chosen another image. Only its verdict on the image still matters."""
+    phase = _phase(member, policy)
+    if phase is Phase.SUCCEEDED:
+        return member.turn
+    if state.is_proven or policy.limit == 0 or phase in (None, Phase.BACKING_UP):
+        return None
+    if phase is Phase.RESTARTING:
+        return _enter(Phase.FAILED, policy, now_ms)
+    return member.turn
