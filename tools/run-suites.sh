@@ -2,7 +2,7 @@
 # Runs make targets without stopping at a failure, and prints a summary when the shell exits. Source it with Bash.
 
 reports=$(mktemp -d)
-touch "$reports/durations" "$reports/failures"
+touch "$reports/durations" "$reports/failures" "$reports/background"
 
 # Run one target. Further arguments are passed to make.
 stage() {
@@ -29,8 +29,10 @@ stages() {
     done
 }
 
+# The output of a background job is also printed after a timeout, so that it shows how far the job got.
 summarize() {
     local status=$?
+    cat "$reports/background"
     printf '\n%s\n%-16s %5d s\n' "$(cat "$reports/durations")" total $SECONDS
     if [ -s "$reports/failures" ]; then
         printf '\nFailures:\n%s\n' "$(cat "$reports/failures")"
