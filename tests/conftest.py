@@ -8,6 +8,8 @@ import hypothesis
 import pytest
 from hypothesis.internal.conjecture import providers
 
+from tests.support import thorough
+
 hypothesis.settings.register_profile("repeatable", derandomize=True, deadline=None)
 hypothesis.settings.load_profile("repeatable")
 # Hypothesis also draws literals from every imported module of the project, which would make the examples of a seeded
@@ -29,6 +31,13 @@ def pytest_collection():
     finally:
         gc.freeze()
         gc.enable()
+
+
+def pytest_collection_modifyitems(config, items):
+    omitted = {item for item in items if thorough.is_omitted(item)}
+    if omitted:
+        config.hook.pytest_deselected(items=list(omitted))
+        items[:] = [item for item in items if item not in omitted]
 
 
 @pytest.hookimpl(wrapper=True)

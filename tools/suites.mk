@@ -2,8 +2,8 @@
 
 ##@ suites: Suites that `make e2e` and CI run
 
-# CI runs the first list alone, and the others at the same time. The first host targets do not use APT, which the
-# container targets need at their start.
+# CI runs the first two lists in turn, and the others at the same time. The first list installs the container engine.
+E2E_FIRST := e2e-local
 E2E_ALONE := e2e-celery e2e-failover
 E2E_HOST := workflows e2e-lowest e2e-extras e2e-behaviour e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-s3 e2e-monitoring e2e-data
 E2E_CONTAINERS := e2e-local e2e-images e2e-cluster
@@ -54,11 +54,14 @@ e2e-disk: $(STAMP) ## Test power cuts and I/O errors, and run a short soak (need
 	@$(PYTEST) tests/e2e/disk $(ARGS)
 	@$(MAKE) soak ARGS="--seconds 40"
 
+# Each release's data is opened and finished. e2e-data runs the remaining checks of the earlier releases on libSQL.
+POSTGRES_SAMPLE := not test_data.py or (not backup and (schema-27 or recorded_responses or unfinished_work))
 e2e-postgres: $(STAMP) ## Test the store on PostgreSQL 18, and migration between stores
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.pgbouncer
 	@ANVILMQ_TEST_DATABASES=postgres ANVILMQ_MODEL_RUNS=$${ANVILMQ_MODEL_RUNS:-16} \
-		$(PYTEST) tests/e2e/postgres tests/e2e/processes/durable/test_message_kills.py tests/unit/conformance $(RELEASED_DATA_TESTS) \
+		$(PYTEST) tests/e2e/postgres tests/unit/conformance $(RELEASED_DATA_TESTS) \
+		$(if $(ANVILMQ_TEST_THOROUGH),tests/e2e/processes/durable/test_message_kills.py,-k "$(POSTGRES_SAMPLE)") \
 		tests/simulation/test_simulation.py::test_random_histories_on_a_persistent_database $(ARGS)
 
 e2e-failover: $(STAMP) ## Test replicas on PostgreSQL under faults, in a private network namespace (needs root)
@@ -86,6 +89,9 @@ e2e-cluster: $(STAMP) ## Test the operator and chart on kind, with Helm, Kustomi
 	@PYTHONSAFEPATH= PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m tests.e2e.kubernetes $(ARGS)
 
 ##@ campaigns: Long campaigns and other tests (CONTRIBUTING.md lists the variables that enlarge a test)
+
+thorough: ## Run `make test` and `make e2e`, including the slow tests that they otherwise omit
+	@ANVILMQ_TEST_THOROUGH=1 $(MAKE) test e2e
 
 extras: $(STAMP) ## Install each extra alone with its oldest and newest dependencies, and run its example
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres

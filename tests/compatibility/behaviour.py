@@ -41,22 +41,33 @@ def run(release, arguments):
         if (programs := HERE / f"programs_{release}.py").exists():
             shutil.copy(programs, Path(directory, "tests/unit/sdk/test_programs.py"))
         ignored = [f"--ignore=tests/unit/sdk/{name}" for name in SETTINGS["private tests"]]
-        repeated = [f"--deselect={DOCUMENT_TESTS}::{test}" for test in tests_of_unchanged_pages(Path(directory))]
+        repeated = options_to_omit_unchanged_tests(Path(directory))
         tests = [DOCUMENT_TESTS, "tests/unit/sdk", *ignored, *repeated]
         command = [sys.executable, "-m", "pytest", "-p", "behaviour", *tests, *arguments]
         print(f"Running the programs of {release}", flush=True)
         return subprocess.call(command, cwd=directory, env=os.environ | {"TESTED_RELEASE": release})
 
 
-def tests_of_unchanged_pages(checkout):
-    """Yield the tests of the pages whose code blocks are the same today, because `make test` already runs those."""
+def options_to_omit_unchanged_tests(checkout):
+    """Omit the test files and the examples that are the same today, because `make test` already runs those."""
+    # The released tests import this module as a plugin, and have their own `tests` package.
     from tests.e2e.docs import snippets
+    from tests.support import thorough
 
+    if thorough.IS_ENABLED:
+        return []
+    options = []
+    for released in sorted((checkout / "tests/unit/sdk").rglob("test_*.py")):
+        path = released.relative_to(checkout)
+        current = snippets.ROOT / path
+        if current.exists() and current.read_bytes() == released.read_bytes():
+            options.append(f"--ignore={path}")
     for directory, test in PAGE_TESTS.items():
         for released in sorted((checkout / directory).glob("*.md")):
             current = snippets.ROOT / directory / released.name
             if current.exists() and snippets.read(str(current)) == snippets.read(str(released)):
-                yield f"{test}[{released.name}]"
+                options.append(f"--deselect={DOCUMENT_TESTS}::{test}[{released.name}]")
+    return options
 
 
 def rename_private_names(path):

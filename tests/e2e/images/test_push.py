@@ -72,6 +72,7 @@ def entrypoints(api, image):
     return result
 
 
+@pytest.mark.thorough
 def test_one_command_pushes_every_image_for_the_selected_architectures(engine, api, host, environment, base):
     command = ("images/push.sh", f"{host}/team", "v1", f"--build-arg=BASE={base}", *engine.build_flags())
     output = run(*command, env=environment | {"ARCHITECTURES": NATIVE})

@@ -20,7 +20,7 @@ from tools.cluster.commands import CommandError, progress
 STAGES = {
     "not deployed and exclusive": [],
     "deployed and exclusive": [],
-    "deployed and not exclusive and not argocd": ["--numprocesses=4", "--dist=loadfile"],
+    "deployed and not exclusive and not argocd": ["--numprocesses=4", "--dist=loadfile", "--no-loadscope-reorder"],
     "argocd": [],
     "not deployed and not exclusive": ["--numprocesses=4", "--dist=worksteal"],
 }

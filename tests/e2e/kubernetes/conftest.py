@@ -22,6 +22,8 @@ def pytest_configure(config):
 
 
 def pytest_collection_modifyitems(items):
+    # These tests take minutes even on an idle machine, so the others should run while they wait.
+    items.sort(key=lambda item: item.path.name not in ("test_twins.py", "test_tutorial.py"))
     for item in items:
         if item.path.is_relative_to(Path(__file__).parent):
             item.add_marker(pytest.mark.timeout(900))

@@ -42,6 +42,7 @@ def container_status(pod: Object) -> Object:
     return dict(status)
 
 
+@pytest.mark.thorough
 def test_killed_engine_restarts_within_its_container(kubectl: Kubectl) -> None:
     before = container_status(kubectl.get(POD))
     with under_load(kubectl, "engine"):

@@ -10,7 +10,7 @@ from tests.e2e.kubernetes.plugin import anvilmq, jobs_of
 from tests.e2e.kubernetes.resources import resource
 from tests.e2e.kubernetes.waiting import wait_until
 
-pytestmark = pytest.mark.deployed
+pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 
 # The environment is a directory on a volume.
 CREATE = 'mkdir "/work/$RUN"'

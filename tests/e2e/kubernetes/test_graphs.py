@@ -12,7 +12,7 @@ from tests.e2e.kubernetes.resources import resource
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import examples
 
-pytestmark = pytest.mark.deployed
+pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 
 # Berlin left daylight saving time on 26 October 2025, so 02:30 occurred twice on that day.
 TICKS = [f"2025-10-{day}T0{int(day > 26)}:30" for day in range(23, 30)]

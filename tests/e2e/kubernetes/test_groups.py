@@ -11,7 +11,7 @@ from tests.e2e.kubernetes.resources import JOB, reference, scheduler
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import examples
 
-pytestmark = pytest.mark.deployed
+pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 
 CODE = Path(__file__).with_name("pods") / "ordered_handlers.py"
 GROUPS = ("north", "south", "east", "west")

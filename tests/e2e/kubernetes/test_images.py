@@ -11,7 +11,7 @@ from tests.e2e.kubernetes.resources import CLAIM, POD, STATEFULSET
 from tools.cluster import images
 from tools.cluster.kubectl import Kubectl
 
-pytestmark = pytest.mark.deployed
+pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 WORKER = "deployment/worker"
 
 

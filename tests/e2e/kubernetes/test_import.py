@@ -8,7 +8,7 @@ from tests.e2e.kubernetes import pools
 from tests.e2e.kubernetes.api.imported import import_samples
 from tests.e2e.kubernetes.waiting import wait_until
 
-pytestmark = pytest.mark.deployed
+pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 
 
 def test_imported_cronjob_runs_with_its_init_container_sidecar_and_volume_and_never_overlaps(kubectl):

@@ -106,6 +106,7 @@ def test_restricted_policy_also_guards_derived_queues_and_templates(shared, is_a
         shared("annotate", "jobscheduler/flow", "anvilmq.io/trigger-", "--as=editor")
 
 
+@pytest.mark.thorough
 def test_charts_are_upgraded_and_removed_independently_and_a_viewer_can_only_read(shared, tmp_path):
     def install(name, script):
         directory = tmp_path / name

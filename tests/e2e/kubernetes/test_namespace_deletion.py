@@ -4,7 +4,7 @@ import pytest
 
 from tests.e2e.kubernetes.resources import run, template
 
-pytestmark = pytest.mark.deployed
+pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 
 
 def test_namespace_with_a_running_flow_and_no_worker_can_be_deleted(kubectl):

@@ -27,6 +27,7 @@ def template(version):
     return resource("FlowTemplate", "release", spec | {"updatePolicy": "NewRuns"})
 
 
+@pytest.mark.thorough
 def test_run_keeps_its_pods_and_clean_up_through_edits(shared):
     def revisions():
         selector = f"anvilmq.io/template-uid={uid}"

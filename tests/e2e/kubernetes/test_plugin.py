@@ -10,7 +10,7 @@ from tests.e2e.kubernetes.plugin import run, start
 from tests.e2e.kubernetes.resources import BROKER, POD, broker
 from tests.e2e.kubernetes.tls import tls_secret
 
-pytestmark = pytest.mark.deployed
+pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 
 
 def test_plugin_manages_jobs_across_a_broker_restart(kubectl, tmp_path):

@@ -51,6 +51,7 @@ def test_edit_applies_to_subsequent_jobs(kubectl: Kubectl) -> None:
     assert kubectl.condition(SCHEDULER)["reason"] == "Applied"
 
 
+@pytest.mark.thorough
 def test_suspended_scheduler_creates_no_jobs_and_does_not_catch_up(kubectl: Kubectl) -> None:
     wait_for_reports(kubectl, " pdf")
     kubectl.patch(SCHEDULER, {"spec": {"suspend": True}})
@@ -66,6 +67,7 @@ def test_suspended_scheduler_creates_no_jobs_and_does_not_catch_up(kubectl: Kube
     assert pause >= timedelta(seconds=6), "no job may be created for the suspended period"
 
 
+@pytest.mark.thorough
 def test_deleted_scheduler_is_removed_from_the_broker(kubectl: Kubectl) -> None:
     def listing() -> str:
         return kubectl("exec", WORKER, "--", "anvilmq", "schedule", "list", "-o", "json")
@@ -86,6 +88,7 @@ def test_jobs_continue_without_the_operator_and_edits_apply_when_it_returns(kube
     wait_for_reports(kubectl, " csv")
 
 
+@pytest.mark.thorough
 def test_schedule_survives_a_killed_broker_without_repeating_a_tick(kubectl: Kubectl) -> None:
     wait_for_reports(kubectl, "done ")
     before = kubectl.get(POD)["metadata"]["uid"]
