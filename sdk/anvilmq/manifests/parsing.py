@@ -63,8 +63,12 @@ def _flatten(document: Any) -> Iterator[Any]:
 def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any:
     def check_keys(pairs: list[tuple[str, Any]]) -> None:
         for key, count in Counter(key for key, _ in pairs).items():
-            if count > 1:
-                raise ManifestError(f"{source}: duplicate key {key!r}; remove one of them")
+            if count == 1:
+                continue
+            if yaml_loader.has_secret(data):
+                problem = "has a duplicate key, which is not shown because the file holds a Secret"
+                raise ManifestError(f"{source}: {problem}; remove one of them")
+            raise ManifestError(f"{source}: duplicate key {key!r}; remove one of them")
 
     encoding = json.detect_encoding(data)
     try:

@@ -16,7 +16,7 @@ import yaml
 MAX_BYTES: Final = 16 << 20
 MAX_VALUES: Final = 1_000_000
 MAX_DEPTH: Final = 200
-_SECRET: Final = re.compile(rb"kind[\"']?: *[\"']?Secret\b")
+_SECRET: Final = re.compile(rb"kind[\"']?\s*:\s*[\"']?Secret\b")
 _TAG: Final = "tag:yaml.org,2002:"
 _NUMBER: Final = re.compile(
     r"[-+]?(0[xob][0-9a-f_]+|(\.\d[\d_]*|\d[\d_]*(\.[\d_]*)?)(e[-+]?\d+)?|\.inf|\.nan)$", re.IGNORECASE | re.ASCII
@@ -28,12 +28,12 @@ def load_all(data: bytes, duplicates: list[str] | None = None) -> list[Any]:
 
     If `duplicates` is given, a repeated key is reported there instead, and its last value applies as it does in Helm.
     """
-    loader = type("_Loader", (_Loader,), {"duplicates": duplicates})
+    loader = type("_Loader", (_Loader,), {"duplicates": duplicates, "hides_keys": has_secret(data)})
     try:
         _check_limits(data)
         return list(yaml.load_all(data, loader))
     except (yaml.YAMLError, RecursionError) as error:
-        if isinstance(error, yaml.MarkedYAMLError) and error.problem_mark and _SECRET.search(data):
+        if isinstance(error, yaml.MarkedYAMLError) and error.problem_mark and has_secret(data):
             # PyYAML's message quotes the line, which may hold a Secret's value.
             position = f"line {error.problem_mark.line + 1}, column {error.problem_mark.column + 1}"
             raise ValueError(f"invalid YAML at {position}; check its indentation and its quotes") from None
@@ -41,6 +41,11 @@ def load_all(data: bytes, duplicates: list[str] | None = None) -> list[Any]:
         if "scanning an alias" in detail or "undefined alias" in detail:
             detail += '. Put a value that starts with * in quotes, as in "*/5 * * * *"'
         raise ValueError(f"invalid YAML: {detail}") from error
+
+
+def has_secret(data: bytes) -> bool:
+    """Return whether a file appears to hold a Secret, in which case an error must not quote any of it."""
+    return _SECRET.search(data) is not None
 
 
 def lines_with_booleans(data: bytes) -> list[int]:
@@ -61,7 +66,7 @@ def _check_limits(data: bytes) -> None:
         size = (0, 0)
         if isinstance(event, yaml.AliasEvent):
             if any(anchor == event.anchor for anchor, _, _ in parents):
-                raise _error_at(event, f"alias *{event.anchor} refers to a value that contains it")
+                raise _error_at(event, "an alias refers to a value that contains it")
             size = anchors.get(event.anchor, size)
         elif isinstance(event, yaml.ScalarEvent):
             size = anchors[event.anchor] = (1, len(event.value))
@@ -81,6 +86,7 @@ def _check_limits(data: bytes) -> None:
 
 class _Loader(yaml.SafeLoader):
     duplicates: list[str] | None = None
+    hides_keys = False
 
     def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
         # This runs before `<<` is expanded, so a key may still override a merged one.
@@ -94,10 +100,12 @@ class _Loader(yaml.SafeLoader):
                 key = yaml.ScalarNode(f"{_TAG}str", json.dumps(self.construct_object(key)).strip('"'), key.start_mark)
                 node.value[index] = (key, value)
             if key.value in seen:
+                # YAML can read a part of a Secret's unquoted value as a key.
+                label = f"in column {key.start_mark.column + 1}" if self.hides_keys else repr(key.value)
                 # A repeated top-level key means that two documents lack a separator, so one of them would be lost.
                 if self.duplicates is None or not key.start_mark.column:
-                    raise _error_at(key, f"duplicate key {key.value!r}; remove one of them")
-                self.duplicates.append(str(_error_at(key, f"duplicate key {key.value!r}; its last value applies")))
+                    raise _error_at(key, f"duplicate key {label}; remove one of them")
+                self.duplicates.append(str(_error_at(key, f"duplicate key {label}; its last value applies")))
             seen.add(key.value)
         return node
 

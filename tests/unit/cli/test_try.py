@@ -125,6 +125,15 @@ SECRET_HEADER = "apiVersion: v1\nkind: Secret\nmetadata: {name: database}\n"
 BAD_INPUT = [
     (SECRET_HEADER + f"stringData: {{pin: !!int {PASSWORD}}}", (), "invalid YAML at line 4, column 19"),
     (SECRET_HEADER + f"stringData: {{p: !!bool {PASSWORD}}}", (), "invalid YAML at line 4, column 17"),
+    (SECRET_HEADER + f"stringData: {{p: a,{PASSWORD},{PASSWORD}}}", (), "line 4: duplicate key in column"),
+    (
+        SECRET_HEADER + f"stringData:\n  p:\n    {PASSWORD}: a\n    {PASSWORD}: b",
+        (),
+        "line 7: duplicate key in column 5",
+    ),
+    (f'{{"kind": "Secret", "stringData": {{"p": {{"{PASSWORD}": 1, "{PASSWORD}": 2}}}}}}', (), "has a duplicate key"),
+    (f"kind:\n  Secret\nstringData: {{p: a,{PASSWORD},{PASSWORD}}}", (), "line 3: duplicate key in column"),
+    (SECRET_HEADER + f"stringData:\n  p: &{PASSWORD} [*{PASSWORD}]", (), "line 5: an alias refers to a value"),
     (SECRET_HEADER + f"password={PASSWORD}: x", (), "has an unknown field; indent its values under stringData"),
     (SECRET_HEADER + "stringData: {null: x}", (), "stringData: a key is invalid"),
     (SECRET_HEADER + 'stringData: {p: "\\ud800"}', (), "stringData.p: is not valid Unicode"),
