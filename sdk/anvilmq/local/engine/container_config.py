@@ -24,6 +24,18 @@ class Mount(NamedTuple):
     is_read_only: bool
 
 
+class Network(NamedTuple):
+    """The network that a container joins.
+
+    Attributes:
+        mode: The engine's NetworkMode.
+        files: Mounts of /etc/hosts and /etc/resolv.conf, for a mode in which the engine does not share them.
+    """
+
+    mode: str
+    files: Sequence[Mount] = ()
+
+
 def build(
     pod: Fields,
     container: Fields,
@@ -31,20 +43,21 @@ def build(
     variables: Mapping[str, str],
     mounts: Sequence[Mount],
     *,
-    network: str,
+    network: Network,
     is_podman: bool,
 ) -> dict[str, Any]:
     """Return the body of the request that creates a container. Raises HandlerFailed."""
     pod_security = pod["spec"].get("securityContext", {})
     security = pod_security | container.get("securityContext", {})
     host = _privileges(security, pod_security) | _memory_limit(container)
-    host["NetworkMode"] = network
+    host["NetworkMode"] = network.mode
+    targets = {mount.target.rstrip("/") for mount in mounts}
+    network_files = [file for file in network.files if file.target not in targets]
     host["Mounts"] = [
         {"Type": "bind", "Source": mount.source, "Target": mount.target, "ReadOnly": mount.is_read_only}
-        for mount in mounts
+        for mount in (*mounts, *network_files)
     ]
     if is_podman and host["ReadonlyRootfs"]:
-        targets = {mount.target.rstrip("/") for mount in mounts}
         host["Tmpfs"] = {path: "ro" for path in _PODMAN_WRITABLE if path not in targets}
     name = pod["metadata"]["name"]
     config = {
@@ -58,13 +71,20 @@ def build(
         "HostConfig": host,
     }
     # A container that joins another's network also gets its host name.
-    if not network.startswith("container:"):
+    if not network.mode.startswith("container:"):
         config["Hostname"] = name
     # An empty list would erase the image's own entry point.
     for field, key in (("command", "Entrypoint"), ("args", "Cmd")):
         if container.get(field):
             config[key] = [kubelet.expand(word, variables) for word in container[field]]
     return config
+
+
+def needs_writable_root(config: Fields) -> bool:
+    """Return whether a container runs as root, but may lack the capability that overrides the mode of /."""
+    host = config["HostConfig"]
+    is_root = config["User"].partition(":")[0] in ("", "0", "root")
+    return is_root and bool(host["CapDrop"]) and not host["ReadonlyRootfs"]
 
 
 def _privileges(security: Fields, pod_security: Fields) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from typing import Any, Final
 import docker
 
 from anvilmq.local.engine.connection import Engine, explain
+from anvilmq.local.engine.container_config import Mount, Network
 from anvilmq.local.pod_output import ContainerLog
 from anvilmq.outcomes import HandlerFailed
 
@@ -91,6 +92,16 @@ class Container:
         if self._output is not None:
             await asyncio.wait([self._output], timeout=_POLL_S)
 
+    async def network_namespace(self) -> Network:
+        """Return the container's network as the path of a namespace, which only Podman accepts."""
+        details = await self._engine.call(self._engine.api.inspect_container, self.id)
+        path = details["NetworkSettings"].get("SandboxKey")
+        if not path:
+            raise HandlerFailed("the pod's first sidecar has no network to share; check in its log whether it exited")
+        sources = {"/etc/hosts": details.get("HostsPath"), "/etc/resolv.conf": details.get("ResolvConfPath")}
+        files = [Mount(source, target, is_read_only=False) for target, source in sources.items() if source]
+        return Network(f"ns:{path}", files)
+
     async def passes(self, probe: Mapping[str, Any], port: int) -> bool:
         """Run a startup probe once. `port` is the number of a tcpSocket probe's port."""
         try:
@@ -142,7 +153,8 @@ async def paused(engine: Engine, containers: Iterable[Container]) -> AsyncIterat
             with contextlib.suppress(docker.errors.NotFound):
                 if (await engine.call(engine.api.inspect_container, container_id))["State"]["Running"]:
                     problem = f"a subPath cannot be mounted safely while another container runs ({explain(error)})"
-                    raise HandlerFailed(f"{problem}; let the steps run one at a time") from None
+                    remedy = "mount the volume with readOnly in any sidecar, and let the steps run one at a time"
+                    raise HandlerFailed(f"{problem}; {remedy}") from None
 
     async def resume(container_id: str) -> None:
         with contextlib.suppress(docker.errors.APIError):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -15,8 +15,9 @@ from anvilmq.admin import Admin
 from anvilmq.local import kubelet, preflight
 from anvilmq.local.bundle import Bundle
 from anvilmq.local.engine import connection, container_config, containers, ownership, volumes
-from anvilmq.local.engine.archives import Files
+from anvilmq.local.engine.archives import Entry, Files
 from anvilmq.local.engine.connection import Engine, EngineError
+from anvilmq.local.engine.container_config import Network
 from anvilmq.local.engine.containers import Container
 from anvilmq.local.engine.images import Image, Images
 from anvilmq.local.engine.ownership import Owner
@@ -147,7 +148,7 @@ class _Pod:
         self._created: list[str] = []
         self._started: list[Container] = []
         self._sidecars: dict[asyncio.Task[Fields], str] = {}
-        self._network = node.options.network or "default"
+        self._first_sidecar: Container | None = None
 
     async def run(self, workspace: Workspace | None) -> None:
         node = self._node
@@ -211,29 +212,38 @@ class _Pod:
         # A running container could turn a subPath into a symbolic link between its check and the start.
         async with node.starting:
             writers = [other for other in node.running if not exposed.isdisjoint(other.writes_to)]
-            if self._engine.is_podman and any(self._network == f"container:{other.id}" for other in writers):
-                # Podman cannot join the network of a paused container.
-                problem = f"on Podman, container {container['name']} cannot mount a subPath that its sidecar can change"
-                raise HandlerFailed(f"{problem}; mount the sidecar's volume with readOnly, or use Docker")
+            network = await self._network_while_paused(writers)
             async with containers.paused(self._engine, writers) if writers else contextlib.nullcontext():
                 mounts = await pod_volumes.mounts(container, variables)
                 config = container_config.build(
-                    self._pod, container, image, variables, mounts,
-                    network=self._network, is_podman=self._engine.is_podman,
-                )  # fmt: skip
+                    self._pod, container, image, variables, mounts, network=network, is_podman=self._engine.is_podman
+                )
                 container_id = await self._create(config, f"{self._name}-{container['name']}", labels)
+                if self._engine.is_podman and container_config.needs_writable_root(config):
+                    # Podman gives / the mode 0555, whereas a cluster gives it 0755.
+                    await Files(self._engine, container_id).upload("/", {".": Entry(0o755)})
                 started = Container(self._engine, container_id, pod_volumes.sources(container, only_sub_paths=False))
                 self._started.append(started)
                 node.running.add(started)
                 await started.start(self._output.logs[container["name"]])
         return started
 
+    async def _network_while_paused(self, paused: Collection[Container]) -> Network:
+        """Return the network of the next container, in a form that it can join while these containers are paused."""
+        sidecar = self._first_sidecar
+        if sidecar is None:
+            return Network(self._node.options.network or "default")
+        if self._engine.is_podman and sidecar in paused:
+            # Podman refuses to join a paused container, but it accepts the path of that container's namespace.
+            return await sidecar.network_namespace()
+        return Network(f"container:{sidecar.id}")
+
     async def _await_sidecar(self, container: Fields, started: Container) -> None:
         """Wait until a sidecar has passed its startup probe. The later containers join the first one's network."""
         if started.start_error:
             raise HandlerFailed(f"sidecar {container['name']} could not start: {started.start_error}")
-        if not self._sidecars:
-            self._network = f"container:{started.id}"
+        if self._first_sidecar is None:
+            self._first_sidecar = started
         self._sidecars[asyncio.create_task(started.wait())] = container["name"]
         if "startupProbe" in container:
             await self._beside_sidecars(_probe_until_ready(container, started))
