@@ -185,8 +185,10 @@ pipeline-faults: ## Run a pipeline of pods under each fault, and results at thei
 run-limits: ## Cancel, time out and delete some of 30 runs that share one slot, and check for overlap, on a kind cluster
 	@$(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/long_run_limits.py $(ARGS)"
 
-local-oracle: ## Compare the examples and 50 generated pods on a kind cluster, Podman and Docker
-	@$(MAKE) e2e-cluster ARGS="-rP tests/e2e/kubernetes/local_runs/long_local_runs.py $(ARGS)"
+# Docker is installed first, because the cluster's network may have no external route.
+local-oracle: $(STAMP) ## Compare the examples and 50 generated pods on a kind cluster, Podman and Docker
+	@$(CLUSTER) with-docker true
+	@$(MAKE) e2e-cluster ARGS="-rP --numprocesses=0 tests/e2e/kubernetes/local_runs/long_local_runs.py $(ARGS)"
 
 local-docker: $(STAMP) ## Run e2e-local on your Docker engine, or as root on one from Debian's packages
 	@$(CLUSTER) with-docker $(PYTEST) tests/e2e/local $(ARGS)

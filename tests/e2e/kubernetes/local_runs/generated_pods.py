@@ -108,17 +108,6 @@ def step(seed):
     return {"name": f"pod{seed}", "optional": True, "job": job}
 
 
-def may_differ_on_podman(seed):
-    """Return whether a pod meets one of the limits of Podman that the reference lists."""
-    spec = step(seed)["job"]["pod"]["spec"]
-    (main,) = spec["containers"]
-    has_sidecar = any(one["name"] == "sidecar" for one in spec["initContainers"])
-    has_sub_path = any(mount["mountPath"] == "/part" for mount in main["volumeMounts"])
-    security = spec["securityContext"] | main["securityContext"]
-    is_root = "runAsUser" not in security and main["image"] == BUSYBOX
-    return (has_sidecar and has_sub_path) or (is_root and "capabilities" in security)
-
-
 def _some(rng, **fields):
     return {name: value for name, value in fields.items() if rng.random() < 0.35}
 

@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from anvilmq.tooling import proto_values
@@ -61,11 +62,25 @@ def on_laptop(directory, manifests, environment=None):
 @contextlib.contextmanager
 def docker_with_images(*images):
     """Yield the environment of a Docker engine that has the same images as the cluster's engine."""
-    with tempfile.TemporaryDirectory() as directory, docker.engine() as environment:
+    with tempfile.TemporaryDirectory() as directory, _docker_engine() as environment:
         archive = Path(directory, "images.tar")
         lifecycle.select_engine().save(archive, laptop.BUSYBOX, generated_pods.ENTRY_POINT_IMAGE, *images)
         subprocess.run(["docker", "load", "--quiet", "--input", archive], env=environment, check=True)
         yield environment | {"PATH": environment["PATH"] + os.pathsep + os.environ["PATH"]}
+
+
+@contextlib.contextmanager
+def _docker_engine():
+    """Start Docker from another thread, because a private engine moves its thread into a network of its own.
+
+    The test and `anvilmq dev` stay in the cluster's network, where gRPC's shared threads connect from.
+    """
+    stack = contextlib.ExitStack()
+    with ThreadPoolExecutor(1) as thread:
+        try:
+            yield thread.submit(stack.enter_context, docker.engine()).result()
+        finally:
+            thread.submit(stack.close).result()
 
 
 def start(app, name, params=None):
