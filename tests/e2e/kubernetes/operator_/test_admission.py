@@ -88,6 +88,7 @@ def test_objects_of_a_broker_on_a_volume(kubectl, policy, start_operator):
     kubectl.wait_for_reason(BROKER, "OK", type="Stalled")
 
 
+@pytest.mark.thorough
 def test_objects_of_a_broker_on_postgres(kubectl, policy, start_operator):
     policy.deny("poddisruptionbudgets", "deployments")
     start_operator(resync_seconds=1)
@@ -98,6 +99,7 @@ def test_objects_of_a_broker_on_postgres(kubectl, policy, start_operator):
     assert kubectl.exists("deployment/anvilmq")
 
 
+@pytest.mark.thorough
 def test_deletion_of_an_expired_run(kubectl, policy, start_operator, broker):
     policy.deny("flowruns")
     start_operator()
@@ -108,6 +110,7 @@ def test_deletion_of_an_expired_run(kubectl, policy, start_operator, broker):
     kubectl.wait("--for=delete", "flowrun/example")
 
 
+@pytest.mark.thorough
 def test_quota_appears_in_kubectl_get_and_as_an_event(kubectl, start_operator):
     kubectl("create", "quota", "services", "--hard=services=1")
     start_operator()

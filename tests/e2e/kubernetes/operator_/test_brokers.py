@@ -3,6 +3,8 @@
 import base64
 from contextlib import contextmanager
 
+import pytest
+
 from tests.e2e.kubernetes.operator_.process import mark_broker_ready
 from tests.e2e.kubernetes.resources import ADMIN, BINDING, BROKER, CLAIM, POD, STATEFULSET, broker, reference, scheduler
 from tests.e2e.kubernetes.waiting import wait_until
@@ -55,6 +57,7 @@ def test_managed_objects_do_not_inherit_the_brokers_labels(kubectl, operator):
         assert [owner["kind"] for owner in metadata["ownerReferences"]] == ["Broker"]
 
 
+@pytest.mark.thorough
 def test_manual_changes_are_reverted_without_waiting_for_a_resync(kubectl, start_operator):
     operator = start_operator(resync_seconds=3600)
     kubectl.apply(broker())
@@ -112,6 +115,7 @@ def test_volume_expands_without_replacing_the_pod(kubectl, operator):
         assert uid(kubectl, POD) == pod
 
 
+@pytest.mark.thorough
 def test_unsupported_expansion_is_reported(kubectl, operator):
     with broker_on_static_volume(kubectl, expandable=False):
         kubectl.patch(BROKER, {"spec": {"storage": {"size": "2Gi"}}})
@@ -119,6 +123,7 @@ def test_unsupported_expansion_is_reported(kubectl, operator):
         assert claim_template_size(kubectl) == "1Gi"
 
 
+@pytest.mark.thorough
 def test_deleted_broker_is_recreated_on_its_volume_while_schedulers_remain(kubectl, operator):
     kubectl.apply(broker(), scheduler())
     mark_broker_ready(kubectl)
@@ -130,6 +135,7 @@ def test_deleted_broker_is_recreated_on_its_volume_while_schedulers_remain(kubec
     assert uid(kubectl, CLAIM) == claim
 
 
+@pytest.mark.thorough
 def test_tokens_survive_a_syntax_error_and_the_deletion_of_a_configured_broker(kubectl, operator):
     def read():
         return base64.b64decode(kubectl.get(ADMIN)["data"]["tokens.yaml"]).decode()
@@ -153,6 +159,7 @@ def test_tokens_survive_a_syntax_error_and_the_deletion_of_a_configured_broker(k
     assert read() == valid
 
 
+@pytest.mark.thorough
 def test_tokens_follow_a_change_of_the_deletion_policy(kubectl, operator):
     kubectl.apply(broker(storage={"deletionPolicy": "Delete"}))
     wait_until(lambda: "ownerReferences" in kubectl.get(ADMIN)["metadata"], "the Broker owns the Secret")
@@ -160,6 +167,7 @@ def test_tokens_follow_a_change_of_the_deletion_policy(kubectl, operator):
     wait_until(lambda: "ownerReferences" not in kubectl.get(ADMIN)["metadata"], "the Secret has no owner")
 
 
+@pytest.mark.thorough
 def test_delete_policy_deletes_the_claim_with_the_broker(kubectl, operator):
     kubectl.apply(broker(storage={"deletionPolicy": "Delete"}))
     mark_broker_ready(kubectl)

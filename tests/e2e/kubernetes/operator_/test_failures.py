@@ -3,6 +3,8 @@
 import time
 from contextlib import closing
 
+import pytest
+
 from tests.e2e.kubernetes.operator_ import rpc
 from tests.e2e.kubernetes.operator_.process import mark_broker_ready
 from tests.e2e.kubernetes.operator_.proxy import Proxy
@@ -43,6 +45,7 @@ def test_repeated_crashes_neither_lose_nor_duplicate_schedulers(kubectl, operato
     assert {entry.owner.uid for entry in stored} == {item["metadata"]["uid"] for item in kubectl.list("jobschedulers")}
 
 
+@pytest.mark.thorough
 def test_schedules_fire_while_the_operator_is_down(kubectl, operator, broker):
     apply_schedulers(kubectl, scheduler(schedule=None, everySeconds=1))
     operator.kill()
@@ -50,6 +53,7 @@ def test_schedules_fire_while_the_operator_is_down(kubectl, operator, broker):
     wait_until(lambda: rpc.schedulers(broker)["example"].run_count >= before + 3, "the schedule has fired three times")
 
 
+@pytest.mark.thorough
 def test_changes_made_during_downtime_are_reconciled_on_restart(kubectl, operator, broker):
     apply_schedulers(kubectl, scheduler("edited"), scheduler("deleted"), scheduler("unchanged"))
     operator.kill()
@@ -62,6 +66,7 @@ def test_changes_made_during_downtime_are_reconciled_on_restart(kubectl, operato
     wait_until(lambda: set(rpc.schedulers(broker)) == {"edited", "unchanged", "added"}, "the orphan is deleted")
 
 
+@pytest.mark.thorough
 def test_broker_outage_delays_new_schedulers_and_leaves_others_unchanged(kubectl, operator, broker):
     apply_schedulers(kubectl, scheduler("before"))
     operator.wait_for_resync()
@@ -74,6 +79,7 @@ def test_broker_outage_delays_new_schedulers_and_leaves_others_unchanged(kubectl
     assert kubectl.get("jobscheduler/before") == before
 
 
+@pytest.mark.thorough
 def test_busy_operator_exits_cleanly_on_sigterm(kubectl, operator):
     kubectl.apply(*(scheduler(f"busy-{number}") for number in range(30)))
     assert operator.stop() == 0

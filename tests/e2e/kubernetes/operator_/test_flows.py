@@ -46,6 +46,7 @@ def test_run_status_tracks_the_flow_to_completion(kubectl, operator, broker):
     kubectl("delete", RUN)
 
 
+@pytest.mark.thorough
 def test_failed_child_fails_the_run_which_expires_after_its_ttl(kubectl, operator, broker):
     apply_template(kubectl, run(params=PARAMS, ttlSecondsAfterFinished=5))
     wait_for_state(kubectl, "Running")
@@ -54,12 +55,14 @@ def test_failed_child_fails_the_run_which_expires_after_its_ttl(kubectl, operato
     kubectl.wait("--for=delete", RUN)
 
 
+@pytest.mark.thorough
 def test_invalid_parameters_are_reported(kubectl, operator):
     apply_template(kubectl, run(params={"dya": "x"}))
     wait_for_state(kubectl, "InvalidParameters")
 
 
 @pytest.mark.exclusive
+@pytest.mark.thorough
 def test_deleting_a_run_cancels_its_flow(kubectl, operator, broker):
     apply_template(kubectl, run(params=PARAMS))
     wait_for_state(kubectl, "Running")
@@ -69,6 +72,7 @@ def test_deleting_a_run_cancels_its_flow(kubectl, operator, broker):
     assert flow.state == types_pb2.JOB_STATE_CANCELLED
 
 
+@pytest.mark.thorough
 def test_crash_during_submission_starts_one_flow_per_run(kubectl, operator, broker):
     apply_template(kubectl)
     runs = [run(f"run-{number}", params=PARAMS) for number in range(8)]
@@ -102,6 +106,7 @@ def test_crash_before_the_flow_id_is_recorded_does_not_duplicate_the_flow(kubect
     wait_for_state(kubectl, "Succeeded")
 
 
+@pytest.mark.thorough
 def test_run_that_argo_cd_applied_outlives_its_ttl(kubectl, operator, broker):
     apply_template(kubectl)
     kubectl.apply(run(params=PARAMS, ttlSecondsAfterFinished=0), flags=["--field-manager=argocd-controller"])

@@ -53,6 +53,7 @@ def test_helm_waits_for_a_new_broker_and_a_running_flow(kubectl, helm, start_ope
     wait_until(lambda: "Helm would recreate" in kubectl("get", "events"), "the TTL is ignored")
 
 
+@pytest.mark.thorough
 def test_helm_fails_for_a_failed_run_and_an_invalid_schedule(kubectl, helm, operator, broker):
     release = helm(TEMPLATE, run())
     mark_broker_ready(kubectl)

@@ -23,6 +23,7 @@ def test_namespaced_operator_needs_only_a_role(kubectl, operator):
     assert operator.metric("anvilmq_operator_api_requests_total", 'code="403"') == 0
 
 
+@pytest.mark.thorough
 def test_namespaced_operator_does_not_block_deletion_of_the_namespace_with_its_role(kubectl, start_operator):
     start_operator()
     apply_scheduler(kubectl, run())
@@ -31,6 +32,7 @@ def test_namespaced_operator_does_not_block_deletion_of_the_namespace_with_its_r
 
 
 @pytest.mark.exclusive
+@pytest.mark.thorough
 def test_namespace_with_a_scheduler_can_be_deleted(kubectl, operator):
     apply_scheduler(kubectl)
     assert_namespace_can_be_deleted(kubectl)

@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from tests.e2e.kubernetes.operator_ import rpc
 from tests.e2e.kubernetes.operator_.process import mark_broker_ready
 from tests.e2e.kubernetes.resources import ADMIN, BINDING, BROKER, STATEFULSET, run, scheduler, template
@@ -39,6 +41,7 @@ def test_restored_namespace_repeats_no_work_and_keeps_its_tokens(kubectl, operat
     assert kubectl.get(STATEFULSET)["metadata"]["ownerReferences"][0]["uid"] == kubectl.get(BROKER)["metadata"]["uid"]
 
 
+@pytest.mark.thorough
 def test_renamed_release_removes_a_schedule_that_was_deleted_in_between(kubectl, start_operator, broker):
     operator = start_operator()
     kubectl.apply(scheduler("kept"), scheduler("deleted"))

@@ -1,5 +1,7 @@
 """Reconciliation of JobSchedulers."""
 
+import pytest
+
 from tests.e2e.kubernetes.operator_ import rpc
 from tests.e2e.kubernetes.operator_.process import mark_broker_ready
 from tests.e2e.kubernetes.resources import BROKER, scheduler
@@ -30,6 +32,7 @@ def test_scheduler_gets_an_implicit_broker_and_fires_until_deleted(kubectl, star
     wait_until(lambda: not rpc.schedulers(broker), "the scheduler is deleted from the broker")
 
 
+@pytest.mark.thorough
 def test_kubectl_get_shows_the_schedule_and_readiness(kubectl, operator):
     kubectl.apply(scheduler(timeZone="Europe/Berlin", jitterSeconds=30, concurrencyPolicy="Forbid"))
     mark_broker_ready(kubectl)
@@ -48,6 +51,7 @@ def test_resync_writes_nothing_after_convergence(kubectl, operator):
     assert_no_more_writes(kubectl, "broker,jobscheduler,statefulset,service,secret,serviceaccount,pvc", operator)
 
 
+@pytest.mark.thorough
 def test_invalid_schedule_stalls_until_it_is_corrected(kubectl, operator):
     kubectl.apply(scheduler(schedule="0 0 32 2 *"))
     mark_broker_ready(kubectl)
@@ -57,6 +61,7 @@ def test_invalid_schedule_stalls_until_it_is_corrected(kubectl, operator):
     assert kubectl.condition(SCHEDULER, "Stalled")["reason"] == "OK"
 
 
+@pytest.mark.thorough
 def test_retained_scheduler_stays_in_the_broker_and_can_be_adopted(kubectl, operator, broker):
     kubectl.apply(scheduler(deletionPolicy="Retain", suspend=True))
     mark_broker_ready(kubectl)
@@ -70,6 +75,7 @@ def test_retained_scheduler_stays_in_the_broker_and_can_be_adopted(kubectl, oper
     assert rpc.schedulers(broker)["example"].owner.uid == kubectl.get(SCHEDULER)["metadata"]["uid"]
 
 
+@pytest.mark.thorough
 def test_two_operators_converge_without_overwriting_each_other(kubectl, operator, start_operator):
     second = start_operator()
     kubectl.apply(scheduler())

@@ -38,6 +38,7 @@ def test_run_health_follows_a_misspelled_queue_a_failure_and_a_success(kubectl, 
     assert kubectl.get(SCHEDULER)["status"]["lastSuccessfulTime"]
 
 
+@pytest.mark.thorough
 def test_unserved_queue_and_missing_handler_are_named(kubectl, operator, broker):
     misspelled = {"queue": "catalogue", "name": "pubilsh"}
     schedule = scheduler(schedule=None, everySeconds=1, concurrencyPolicy="Forbid", jobTemplate=misspelled)
@@ -53,6 +54,7 @@ def test_unserved_queue_and_missing_handler_are_named(kubectl, operator, broker)
             worker.kill()
 
 
+@pytest.mark.thorough
 def test_unreachable_broker_is_reported_and_delays_a_suspension(kubectl, operator, broker):
     kubectl.apply(scheduler())
     mark_broker_ready(kubectl)
@@ -89,6 +91,7 @@ def test_quota_error_is_reported_until_the_quota_is_removed(kubectl, operator):
     assert kubectl.get(POD)["status"]["qosClass"] == "Burstable"
 
 
+@pytest.mark.thorough
 def test_correcting_the_storage_class_replaces_the_unbound_claim(kubectl, operator):
     kubectl.apply(broker(storage={"storageClassName": "typo"}))
     wait_for_cause(kubectl, '"typo" not found')
