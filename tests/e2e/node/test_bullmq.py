@@ -1,6 +1,7 @@
 """`@anvilmq/client/bullmq` behaves like BullMQ, and the manual lists whatever it lacks."""
 
 import itertools
+import os
 
 import pytest
 
@@ -9,8 +10,8 @@ from tests.e2e.node.peers import Peer
 from tests.support.broker_process import BrokerProcess
 
 PACKAGES = ("bullmq", "bullmq5")
-LONG_TIMEOUT = 900
-"""Leaves time for the larger runs that DIFFERENTIAL_SCALE selects."""
+LONG_TIMEOUT = 3600 if "DIFFERENTIAL_PROGRAMS" in os.environ else 900
+"""Leaves time for the larger runs that variables such as DIFFERENTIAL_SCALE select."""
 BULLMQ = Peer(
     "bullmq",
     (
@@ -27,6 +28,13 @@ BULLMQ = Peer(
 @pytest.fixture(scope="module")
 def broker_url(tmp_path_factory):
     """These scenarios create many queues, and a broker keeps metrics only for its first 200."""
+    with BrokerProcess(tmp_path_factory.mktemp("broker")) as broker:
+        yield broker.url
+
+
+@pytest.fixture(scope="module")
+def comparison_broker_url(tmp_path_factory):
+    """The comparisons need no metrics, and would use up the queues that have them."""
     with BrokerProcess(tmp_path_factory.mktemp("broker")) as broker:
         yield broker.url
 
@@ -52,11 +60,12 @@ def test_scenarios_pass_on_anvilmq(broker_url, tmp_path, suite):
 @pytest.mark.timeout(LONG_TIMEOUT + 20)
 @pytest.mark.parametrize("suite", ["fields", "options", "programs", "sequences"])
 @pytest.mark.parametrize("package", PACKAGES)
-def test_both_sides_give_the_same_outcome(tmp_path, redis_port, package, suite):
+def test_both_sides_give_the_same_outcome(comparison_broker_url, redis_port, package, suite):
     command = ("node", "--test-reporter=spec", f"build/differential/{suite}.test.js")
-    with BrokerProcess(tmp_path) as broker:
-        settings = {"ANVILMQ_URL": broker.url, "REDIS_PORT": str(redis_port), "PEER_PACKAGE": package}
-        assert " fail 0" in run(*command, timeout=LONG_TIMEOUT, **settings)
+    settings = {"ANVILMQ_URL": comparison_broker_url, "REDIS_PORT": str(redis_port), "PEER_PACKAGE": package}
+    output = run(*command, timeout=LONG_TIMEOUT, **settings)
+    print(output)
+    assert " fail 0" in output
 
 
 @pytest.mark.timeout(LONG_TIMEOUT + 20)

@@ -60,10 +60,6 @@ export class Execution {
     for (const name of EVENTS) (events as EventEmitter).on(name, (event) => this.#onEvent(name, event));
   }
 
-  get runCount(): number {
-    return this.#runs.length;
-  }
-
   async apply(call: Call): Promise<void> {
     const { queue } = this;
     switch (call.kind) {
@@ -127,17 +123,28 @@ export class Execution {
       key,
       { every, pattern, next: Math.round((next - this.startedAt) / HOUR) },
     ];
-    return structuredClone({
-      runs: this.#runs.toSorted(),
-      order: this.#runs,
-      events: this.#events,
-      workerEvents: this.#workerEvents,
+    return {
+      ...this.recorded(),
       // BullMQ 5 counts the waiting jobs of a paused queue separately.
       counts: { ...counts, waiting: (counts.waiting ?? 0) + paused, delayed: counts.delayed ?? 0 },
       waiting: waiting.map((job) => job?.name).sort(),
       overdue: delayed.filter((job) => job && job.delay < HOUR / 2).map(({ name }) => name),
       schedulers: Object.fromEntries(schedulers.filter(Boolean).map(describe)),
+    };
+  }
+
+  /** Returns the part of an observation that needs no request. The rest describes an empty queue. */
+  recorded(): Observation {
+    return structuredClone({
+      runs: this.#runs.toSorted(),
+      order: this.#runs,
+      events: this.#events,
+      workerEvents: this.#workerEvents,
       results: this.#results,
+      counts: { waiting: 0, delayed: 0 },
+      waiting: [],
+      overdue: [],
+      schedulers: {},
     });
   }
 

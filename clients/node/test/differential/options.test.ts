@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type * as Bull from "bullmq";
-import { compare, fieldsOf, HOUR, SCALE, type Side, seeded, sides } from "./support";
+import { compare, fieldsOf, HOUR, type Side, seeded, seeds, sides } from "./support";
 
 const VALUES: Record<string, unknown[]> = {
   attempts: [0, 1, 2, 1000],
@@ -56,7 +56,7 @@ function generate(seed: number): { route: string; opts: Bull.JobsOptions; fails:
 
 test("generated combinations of options give the same fields, order and outcome", async (t) => {
   const both = sides(t);
-  for (let seed = 1; seed <= 30 * SCALE; seed++) {
+  for (const seed of seeds(15)) {
     const { route, opts, fails } = generate(seed);
     const scenario = async (side: Side, queueName: string) => {
       const [queue, worker] = [side.queue(queueName), side.worker(queueName)];
@@ -96,7 +96,7 @@ test("generated options are accepted in the template of a scheduler", async (t) 
   await compare(sides(t), async (side, queueName) => {
     const queue = side.queue(queueName);
     const names = [];
-    for (let seed = 1; seed <= 30 * SCALE; seed++) {
+    for (const seed of seeds(15)) {
       // BullMQ does not check a template, so leave out what it rejects in a job.
       const { jobId, sizeLimit, ...opts } = generate(seed).opts;
       names.push((await queue.upsertJobScheduler(`s${seed}`, { pattern: "0 0 1 1 *" }, { opts })).name);

@@ -6,30 +6,35 @@ import { describe, type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 import { DIFFERENCES } from "./differences";
-import { Execution, TooSlow } from "./execution";
+import { Execution, type Observation, TooSlow } from "./execution";
 import { type Call, generate, jobsOf } from "./program";
-import { SCALE, sides } from "./support";
+import { seeds, sides } from "./support";
 
 const TIMEOUT_MS = Number(process.env.DIFFERENTIAL_TIMEOUT_MS ?? 30_000);
-const FIRST_SEED = Number(process.env.DIFFERENTIAL_SEED ?? 1);
-const PROGRAMS = Number(process.env.DIFFERENTIAL_PROGRAMS ?? 6 * SCALE);
+const PROGRAMS = Number(process.env.DIFFERENTIAL_PROGRAMS ?? 3);
 
 /** How far ahead a start date is if it is "soon". It grows on a machine that is too slow for it. */
 let nextLeadMs = 200;
 
 /** Events arrive later than the changes that they describe, so this reads both sides until they agree. */
 async function agree(real: Execution, layer: Execution, applied: Call[]): Promise<void> {
-  for (const deadline = Date.now() + TIMEOUT_MS; ; await sleep(25)) {
-    // Reading a side that is still working would only slow it down.
-    if (layer.runCount < real.runCount && Date.now() < deadline) continue;
-    const observations = await Promise.all([real.observe(), layer.observe()]);
-    for (const observed of observations) {
-      for (const difference of DIFFERENCES) difference.normalize?.(observed, applied.flatMap(jobsOf));
+  const jobs = applied.flatMap(jobsOf);
+  function differences(expected: Observation, actual: Observation): string[] {
+    for (const difference of DIFFERENCES) {
+      difference.normalize?.(expected, jobs);
+      difference.normalize?.(actual, jobs);
     }
-    const [expected, actual] = observations;
-    if (isDeepStrictEqual(actual, expected)) return;
-    if (Date.now() < deadline) continue;
-    assert.fail(listDifferences(actual, expected, "observed").join("\n"));
+    return listDifferences(actual, expected, "observed");
+  }
+
+  for (const deadline = Date.now() + TIMEOUT_MS; ; await sleep(25)) {
+    const isLastTry = Date.now() > deadline;
+    // Querying a side that is still working would only slow it down, so wait for its runs and events first.
+    if (!isLastTry && differences(real.recorded(), layer.recorded()).length) continue;
+    const [expected, actual] = await Promise.all([real.observe(), layer.observe()]);
+    const remaining = differences(expected, actual);
+    if (!remaining.length) return;
+    if (isLastTry) assert.fail(remaining.join("\n"));
   }
 }
 
@@ -77,7 +82,7 @@ async function compare(t: TestContext, program: Call[]): Promise<void> {
 }
 
 describe("programs", { concurrency: 4 }, () => {
-  for (let seed = FIRST_SEED; seed < FIRST_SEED + PROGRAMS; seed++) {
+  for (const seed of seeds(PROGRAMS)) {
     test(`program ${seed}`, (t) => compare(t, generate(seed)));
   }
 });

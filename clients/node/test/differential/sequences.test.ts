@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type * as Bull from "bullmq";
 import { eventually } from "../peer";
-import { HOUR, SCALE, type Side, seeded, sides } from "./support";
+import { HOUR, type Side, seeded, seeds, sides } from "./support";
 
 interface Node {
   id: string;
@@ -147,7 +147,7 @@ class Run {
   }
 }
 
-for (let seed = 1; seed <= 12 * SCALE; seed++) {
+for (const seed of seeds(6)) {
   test(`sequence ${seed}`, async (t) => {
     const name = randomUUID();
     const [real, layer] = sides(t).map((side) => new Run(side, name)) as [Run, Run];

@@ -18,7 +18,15 @@ export interface Side {
 
 export const HOUR = 3_600_000;
 /** Multiplies the number of generated cases. */
-export const SCALE = Number(process.env.DIFFERENTIAL_SCALE ?? 1);
+const SCALE = Number(process.env.DIFFERENTIAL_SCALE ?? 1);
+
+/** Returns the seeds of a sample. Unless the first one is set, each release of BullMQ gets different ones. */
+export function seeds(size: number): number[] {
+  const length = size * SCALE;
+  const defaultSeed = process.env.PEER_PACKAGE === "bullmq5" ? length + 1 : 1;
+  const first = Number(process.env.DIFFERENTIAL_SEED ?? defaultSeed);
+  return Array.from({ length }, (_, index) => first + index);
+}
 
 export function sides(t: TestContext): [real: Side, layer: Side] {
   const side = (module: string, connection: Bull.ConnectionOptions): Side => {
