@@ -8,7 +8,8 @@ import { type Job, UnrecoverableError, type Worker } from "@anvilmq/client";
 import { HTTP_ERRORS } from "./http-errors";
 import { heldReason, range, setup, until } from "./support";
 
-const RUNS = Number(process.env.ANVILMQ_ORACLE_RUNS ?? 24);
+/** It takes 16 runs to cancel a job in each kind of join. */
+const RUNS = Number(process.env.ANVILMQ_ORACLE_RUNS ?? 16);
 const MAX_TRIES = 3;
 
 type Methods = Pick<Job, "step" | "sleep" | "waitForSignal" | "receive" | "call" | "patched">;

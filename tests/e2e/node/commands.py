@@ -9,7 +9,12 @@ PROGRAMS = CLIENT / "build/programs"
 
 
 def environment(**settings):
-    return {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")} | settings
+    inherited = {name: value for name, value in os.environ.items() if not _is_setting(name)}
+    return inherited | settings
+
+
+def _is_setting(name):
+    return name.startswith("ANVILMQ_") and name != "ANVILMQ_ORACLE_RUNS"
 
 
 def run(*command, cwd=CLIENT, timeout=280, **settings):

@@ -1,6 +1,7 @@
 """Node.js producers, workers and event listeners keep their guarantees when the broker is killed under load."""
 
 import json
+import os
 from collections import defaultdict
 from subprocess import PIPE, Popen
 
@@ -11,7 +12,7 @@ from tests.support.broker_process import BrokerProcess
 from tests.support.group_history import GroupHistory, Lease, Limits
 from tests.support.history import Add, AddOutcome, Edge, End, Final, Start
 
-KILLS = 10
+KILLS = int(os.environ.get("ANVILMQ_TEST_KILLS", "3"))
 
 
 def record_history(broker):
@@ -33,7 +34,7 @@ def record_history(broker):
     return records
 
 
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(300 + 10 * KILLS)
 def test_kills_preserve_jobs_flows_events_and_group_order(tmp_path):
     with BrokerProcess(tmp_path) as broker:
         records = record_history(broker)

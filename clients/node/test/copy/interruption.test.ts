@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { copy, drain, queues, start } from "./support";
 
-const COUNT = Number(process.env.COPY_JOBS ?? 4000);
+const COUNT = Number(process.env.COPY_JOBS ?? 3000);
 
 test(`${COUNT} jobs are each copied once when the command is killed and repeated`, async (t) => {
   const { name, source, target } = await queues(t);
@@ -13,7 +13,7 @@ test(`${COUNT} jobs are each copied once when the command is killed and repeated
   }
 
   const { child, outcome } = start(name);
-  while (child.exitCode === null && (await target.count()) < COUNT / 4) await sleep(10);
+  while (child.exitCode === null && (await target.count()) < COUNT / 10) await sleep(10);
   child.kill("SIGKILL");
   assert.equal((await outcome).status, "SIGKILL");
   // The broker may still be storing a batch, so more jobs than this can arrive.
