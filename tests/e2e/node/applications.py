@@ -6,6 +6,7 @@ import uuid
 
 from tests.e2e.docs import snippets
 from tests.e2e.node.commands import CLIENT, run
+from tests.e2e.node.projects import copy_packages
 
 TIMEOUT = 600
 NEST = {
@@ -59,9 +60,7 @@ def migrate(directory, application, *packages, manager="npm", workspace=False):
     pnpm_settings.write_text(members + "allowBuilds: {msgpackr-extract: false, '@nestjs/core': false}\n")
     shell(original, manager, f"{program} install")
 
-    (original / "vendor").mkdir()
-    # Skip the rebuild, because other tests are using the compiled files.
-    run("npm", "pack", "--silent", "--ignore-scripts", "--pack-destination", original / "vendor", ".", "./bullmq")
+    copy_packages(original / "vendor")
     for block in snippets.read("docs/howto/node.md", "## Install", "## Connect"):
         if block.language == "yaml":
             pnpm_settings.write_text(members + block.text + "  '@nestjs/core': false\n")

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.e2e.node.projects import install
 from tests.support import redis_server
 from tests.support.broker_process import BrokerProcess
 
@@ -16,3 +17,8 @@ def broker_url(tmp_path_factory):
 def redis_port(tmp_path_factory):
     with redis_server.serve(tmp_path_factory.mktemp("redis")) as port:
         yield port
+
+
+@pytest.fixture(scope="package")
+def project(tmp_path_factory):
+    return install(tmp_path_factory.mktemp("project"))

@@ -44,6 +44,10 @@ def test_nest_application(tmp_path, broker_url, version, manager):
     applications.check_nest(tmp_path, broker_url, version, "bullmq-otel@1", manager=manager)
 
 
+def test_nest_11_application_survives_a_clean_install(tmp_path, broker_url):
+    applications.check_nest(tmp_path, broker_url, 11)
+
+
 def test_next_application(tmp_path, broker_url):
     project = applications.migrate(tmp_path, "next", "next@16", "react@19", "react-dom@19")
     variables = applications.settings(broker_url) | {"NEXT_TELEMETRY_DISABLED": "1"}
@@ -111,7 +115,7 @@ def test_medusa_runs_without_edits(tmp_path, broker_url, redis_port, monkeypatch
 
 
 def test_vitest_starts_a_temporary_broker(tmp_path):
-    project = install(tmp_path, "vitest@3", "vite@6")
+    project = install(tmp_path, "vitest@3", "vite@6", locked=False)
     (project / "double.spec.mjs").write_text(VITEST_SUITE)
     with snippets.Shell(project, {"NO_COLOR": "1"}, applications.TIMEOUT) as shell:
         for block in snippets.read("docs/howto/node.md", "## Test with a temporary broker", "## What only"):

@@ -48,7 +48,7 @@ def test_nest_application_runs_unchanged_with_the_alias(tmp_path, broker_url):
 
 
 def test_client_installs_beside_an_old_bull_board_and_its_adapter_names_the_remedy(tmp_path):
-    install(tmp_path, "@bull-board/api@6.21.3")
+    install(tmp_path, "@bull-board/api@6.21.3", locked=False)
     script = """
         const { BullMQAdapter } = require("@bull-board/api/bullMQAdapter");
         console.log(new BullMQAdapter(new (require("bullmq").Queue)("mail")).getName());
@@ -59,8 +59,7 @@ def test_client_installs_beside_an_old_bull_board_and_its_adapter_names_the_reme
     assert (name, ["needs Bull Board 9.10.1 or newer." in error for error in errors]) == ("mail", [True, True])
 
 
-def test_es_module_bundle_keeps_its_leases(tmp_path_factory, tmp_path, broker_url):
-    project = install(tmp_path_factory.mktemp("project"))
+def test_es_module_bundle_keeps_its_leases(project, tmp_path, broker_url):
     (project / "bundled.mjs").write_text(BUNDLED_PROGRAM)
     banner = 'import { createRequire } from "node:module"; const require = createRequire(import.meta.url);'
     flags = ("--bundle", "--minify", "--platform=node", "--format=esm", f"--banner:js={banner}", "--log-level=error")
@@ -69,5 +68,7 @@ def test_es_module_bundle_keeps_its_leases(tmp_path_factory, tmp_path, broker_ur
 
 
 @pytest.mark.timeout(applications.TIMEOUT)
-def test_nest_11_application_survives_a_clean_install(tmp_path, broker_url):
-    applications.check_nest(tmp_path, broker_url, 11)
+def test_migrated_application_survives_a_clean_install(tmp_path, broker_url):
+    # This release of bullmq-otel depends on BullMQ 5 itself, so only an override replaces its copy.
+    project = applications.migrate(tmp_path, "esbuild", "bullmq-otel@1")
+    assert run("node", "main.js", cwd=project, **applications.settings(broker_url)) == "42\n"

@@ -6,7 +6,6 @@ import pytest
 
 from tests.e2e.docs import snippets
 from tests.e2e.node.commands import CLIENT, run
-from tests.e2e.node.projects import install
 
 TYPED_PROGRAM = """
 import { Queue, Worker } from "@anvilmq/client";
@@ -20,11 +19,6 @@ queue.add("double", { n: 21 }).then(async (job) => {
   await Promise.all([worker.close(), queue.close()]);
 });
 """
-
-
-@pytest.fixture(scope="module")
-def project(tmp_path_factory):
-    return install(tmp_path_factory.mktemp("project"))
 
 
 def test_import_require_and_types(project, broker_url):
