@@ -6,7 +6,7 @@
 E2E_FIRST := e2e-local
 E2E_ALONE := e2e-celery e2e-failover
 E2E_HOST := workflows e2e-lowest e2e-extras e2e-behaviour e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-s3 e2e-monitoring e2e-data
-E2E_CONTAINERS := e2e-local e2e-images e2e-cluster
+E2E_CONTAINERS := e2e-images e2e-cluster
 
 list-%:
 	@echo $($*)

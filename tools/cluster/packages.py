@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from tools.cluster import settings
-from tools.cluster.commands import CommandError, progress, run
+from tools.cluster.commands import CommandError, exclusive, progress, run
 
 KUBERNETES_VERSION: Final = "1.34.3"
 _CLIENTS: Final = ("kubernetes-kind=0.30.0", f"kubernetes-client={KUBERNETES_VERSION}", "kubernetes-helm=4.2.0")
@@ -46,14 +46,16 @@ def _missing_clients() -> str:
 
 def install_from_conda(prefix: Path, *packages: str) -> None:
     """Create a conda environment with these packages unless it is up to date."""
-    stamp, wanted = prefix / "packages.txt", " ".join(packages)
-    if stamp.exists() and stamp.read_text() == wanted:
-        return
-    progress(f"Installing {wanted}")
-    shutil.rmtree(prefix, ignore_errors=True)
-    channel = ("--override-channels", "--channel=conda-forge")
-    run(conda() or "micromamba", "create", "--yes", "--quiet", "--prefix", prefix, *channel, *packages)
-    stamp.write_text(wanted)
+    stamp = prefix / "packages.txt"
+    wanted = " ".join(packages)
+    with exclusive(prefix.with_name(f"{prefix.name}.lock"), str(prefix)):
+        if stamp.exists() and stamp.read_text() == wanted:
+            return
+        progress(f"Installing {wanted}")
+        shutil.rmtree(prefix, ignore_errors=True)
+        channel = ("--override-channels", "--channel=conda-forge")
+        run(conda() or "micromamba", "create", "--yes", "--quiet", "--prefix", prefix, *channel, *packages)
+        stamp.write_text(wanted)
 
 
 def install_podman() -> None:

@@ -33,6 +33,10 @@ def make(target):
     return subprocess.check_output(["make", "-s", target], cwd=ROOT, env=environment, text=True)
 
 
+def listed_suites():
+    return [name for group in ("FIRST", "ALONE", "HOST", "CONTAINERS") for name in make(f"list-E2E_{group}").split()]
+
+
 def test_suites_continue_after_a_failure_and_end_with_the_failed_tests(tmp_path):
     (tmp_path / "Makefile").write_text(MAKEFILE)
     script = f"set -euo pipefail; source '{ROOT}/tools/run-suites.sh'; stages tests & wait $!; stages build last"
@@ -74,6 +78,9 @@ def test_failover_suite_cannot_run_without_root(monkeypatch):
     monkeypatch.setattr(prerequisites.cluster, "check", lambda: None)
     required = prerequisites.requirements()
     assert ("root", False) in required["e2e-failover"]
-    assert set(required) <= {
-        name for group in ("FIRST", "ALONE", "HOST", "CONTAINERS") for name in make(f"list-E2E_{group}").split()
-    }
+    assert set(required) <= set(listed_suites())
+
+
+def test_each_suite_is_in_only_one_list():
+    suites = listed_suites()
+    assert sorted(suites) == sorted(set(suites))
