@@ -24,6 +24,7 @@ from anvilmq_cli.local import plan as plans
 from anvilmq_cli.local import session
 from anvilmq_cli.local.flags import LocalFlags
 from anvilmq_cli.local.reporting import StepPrinter
+from anvilmq_proto.v1.job_service_pb2 import CancelJobsRequest, JobFilter
 from anvilmq_proto.v1.scheduler_service_pb2 import DeleteSchedulerRequest
 
 if TYPE_CHECKING:
@@ -63,6 +64,7 @@ class DevManifests:
             )
             raise exits.UsageError("--stub", f"{problem}; stub only pods and requests, or remove --app")
         self._has_app = has_app
+        self._before_broker_ms = cli.now_ms()
 
     @contextlib.asynccontextmanager
     async def running(self, address: str, directory: Path, *, is_persistent: bool) -> AsyncIterator[None]:
@@ -94,16 +96,33 @@ class DevManifests:
         for removed in set(state.schedulers) - set(names):
             with contextlib.suppress(errors.NotFound):
                 await admin.delete_scheduler(DeleteSchedulerRequest(name=removed))
+            await self._cancel_new_runs(admin, removed)
         state.schedulers = names
         _save(state_path, state)
         for scheduler in schedulers:
             await applying.apply_scheduler(admin, scheduler, is_suspended=not self._fires_schedules)
+            if not self._fires_schedules:
+                await self._cancel_new_runs(admin, scheduler.name)
         for run in bundle.of(FLOW_RUN):
             if run.name not in state.runs:
                 flow_id = await applying.start_run(admin, run, run_key=run.name)
                 state.runs.append(run.name)
                 _save(state_path, state)
                 self._cli.terminal.note(f"started FlowRun {run.name} as flow {flow_id}")
+
+    async def _cancel_new_runs(self, admin: Admin, scheduler: str) -> None:
+        """Cancel the ticks that the broker fired while starting, before the scheduler was suspended or deleted."""
+        request = CancelJobsRequest(
+            filter=JobFilter(scheduler=scheduler, created_after_at_ms=self._before_broker_ms),
+            all_queues=True,
+            reason="the schedule is suspended or was removed",
+            force=True,
+        )
+        while True:
+            response = await admin.cancel_jobs(request)
+            if not response.more:
+                return
+            request.page_token = response.next_page_token
 
     async def _remove_workspaces(self, node: Node) -> None:
         from anvilmq.local.engine import connection

@@ -1,11 +1,17 @@
 """The `dev` command."""
 
+import asyncio
+import json
 import signal
+import time
 from pathlib import Path
 
 import httpx
 
 from anvilmq import Anvil
+from anvilmq_cli.connections import Connection, open_admin
+from anvilmq_proto.v1.job_service_pb2 import ListJobsRequest
+from anvilmq_proto.v1.types_pb2 import JOB_STATE_CANCELLED
 from tests.e2e.cli.commands import Commands
 from tests.e2e.cli.dev_server import start_dev
 from tests.support.broker_process import free_ports
@@ -91,3 +97,39 @@ def test_broker_startup_failure_is_reported(tmp_path: Path) -> None:
     assert result.code == 1
     assert "error: the broker exited unexpectedly" in result.err
     assert "file" in result.err.splitlines()[-2]
+
+
+def test_restart_without_schedules_leaves_no_missed_tick_to_run(tmp_path):
+    def scheduler(name, target):
+        spec = {"everySeconds": 1, "concurrencyPolicy": "Allow", **target}
+        return {"apiVersion": "anvilmq.io/v1alpha1", "kind": "JobScheduler", "metadata": {"name": name}, "spec": spec}
+
+    job = {"queue": "demo", "name": "hello"}
+    kept = scheduler("kept", {"flow": {"templateRef": {"name": "nightly"}}})
+    removed = scheduler("removed", {"jobTemplate": job})
+    steps = [{"name": "greet", "job": job}]
+    template = kept | {"kind": "FlowTemplate", "metadata": {"name": "nightly"}, "spec": {"steps": steps}}
+    manifest = tmp_path / "nightly.yaml"
+    commands = Commands("", tmp_path)
+    flags = ("-f", str(manifest), "--data", str(tmp_path / "data"))
+
+    manifest.write_text("\n---\n".join(map(json.dumps, (template, kept, removed))))
+    running, _ = start_dev(commands, *flags, "--schedules")
+    with running:
+        running.stop(signal.SIGINT)
+    stopped_ms = time.time_ns() // 1_000_000
+    time.sleep(1)
+
+    manifest.write_text("\n---\n".join(map(json.dumps, (template, kept))))
+    running, banner = start_dev(commands, *flags)
+    with running:
+        try:
+            jobs = asyncio.run(jobs_created_after(banner["broker"], stopped_ms))
+        finally:
+            running.stop(signal.SIGINT)
+    assert {job.state for job in jobs} <= {JOB_STATE_CANCELLED}
+
+
+async def jobs_created_after(address, time_ms):
+    async with open_admin(Connection(url=address)) as admin:
+        return (await admin.list_jobs(ListJobsRequest(filter={"created_after_at_ms": time_ms}))).jobs
