@@ -85,7 +85,10 @@ def _flow_request(cli: Cli, flow_id: str, done_steps: list[str], results: list[s
 
     request = RetryFlowRequest(flow_id=flow_id)
     retry_plans.set_done(request, done_steps)
-    remedy = "mark the steps without --result, and then give each its result with a command of its own"
+    remedy = (
+        "pause the later steps' queues, because every result restarts those steps. Then mark the steps without "
+        "--result, give each its result with a command of its own, and resume the queues"
+    )
     result = _only_value("--result", results, remedy)
     if result is None:
         return request

@@ -70,7 +70,7 @@ def test_dry_run_says_that_it_does_not_evaluate_conditions(shell, flow_id):
     [
         ("--from pay --from report", "--from: was given with different values"),
         ("--done pay.1 --result 1 --result 2", "--result: was given with different values"),
-        ("--done pay.1 --done pay.2 --result 1", "--result: applies to a single step"),
+        ("--done pay.1 --done pay.2 --result 1", "--result: applies to a single step; pause the later steps"),
     ],
 )
 def test_options_that_would_lose_a_value_are_refused(shell, flow_id, options, message):
