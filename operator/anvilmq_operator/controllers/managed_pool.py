@@ -250,7 +250,8 @@ class ManagedPools:
         for item in {item["queues"][0]: item for item in removed if item["queues"][0] not in queues}.values():
             is_done = await self._removed_handlers.clean_up(namespace, item)
             if not is_done:
-                placeholders.append(item | {"name": f"{item['owner']['name']}{PLACEHOLDER}removed"})
+                owner = item["owner"]
+                placeholders.append(item | {"name": f"{owner['name']}{PLACEHOLDER}removed-{owner['kind'].lower()}"})
         for item in (item for item in removed if item["queues"][0] in queues and not has_access):
             await self._removed_handlers.cancel_step_jobs(namespace, item)
         return placeholders
