@@ -248,6 +248,7 @@ class FlowHandle(Generic[R]):
 
         Raises:
             Unimplemented: The broker is older than version 0.7.
+            OutOfRange: The retry resets more than 10,000 jobs, which is the most that a plan lists.
             CallError: The error that the retry would raise.
         """
         return _read_plan(await self._client.run(flow_calls.plan_retry, self.id, done, result))
@@ -329,6 +330,11 @@ def read_children(children: Iterable[pb.ChildValue], type_: Any, codec: _codec.C
 
 
 def _read_plan(plan: pb.PlanRetryResponse) -> list[PlannedStep]:
+    if plan.truncated:
+        raise errors.OutOfRange(
+            f"the retry resets more than {len(plan.steps):,} jobs, which is the most that a plan lists; "
+            "use Admin.plan_retry to read the first ones, or call retry without a plan"
+        )
     steps = retry_plans.steps_to_run(plan)
     return [PlannedStep(retry_plans.name_of(step), step.job_id, state_of(step.state)) for step in steps]
 

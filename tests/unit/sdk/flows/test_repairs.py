@@ -6,7 +6,9 @@ import contextlib
 import pytest
 
 from anvilmq import Anvil, Fail, Graph, errors, testing
+from anvilmq._jobs import flow_calls
 from anvilmq.graphs import Concurrency
+from anvilmq_proto.v1.flow_service_pb2 import PlanRetryResponse
 
 
 async def test_plan_names_the_steps_and_several_can_be_marked_as_done():
@@ -96,3 +98,17 @@ async def test_several_done_steps_get_their_results_one_at_a_time_and_a_paused_q
         assert await flow.result() == 7
     assert sorted(paid) == ["ada", "bob"]
     assert notified == [flow.id]
+
+
+async def test_truncated_plan_is_an_error(monkeypatch):
+    async def truncated_plan(*arguments):
+        return PlanRetryResponse(steps=[{"path": "pay"}] * 10_000, truncated=True)
+
+    monkeypatch.setattr(flow_calls, "plan_retry", truncated_plan)
+    app = Anvil()
+    graph = Graph()
+    graph.step("pay", app.ref("bank", "pay"))
+    async with testing.env(app):
+        flow = await app.add_flow(graph)
+        with pytest.raises(errors.OutOfRange, match="more than 10,000 jobs"):
+            await flow.plan_retry()
