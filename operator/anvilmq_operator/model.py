@@ -368,6 +368,11 @@ class EffectiveBroker(msgspec.Struct, frozen=True):
         return self.spec.storage.store is Store.POSTGRES
 
 
+def default_image(defaults: BrokerDefaults, fallback: str) -> str:
+    """Return the image of a Broker that does not set spec.image."""
+    return defaults.image or fallback
+
+
 def effective(spec: BrokerSpec, defaults: BrokerDefaults, image: str, operator_namespace: str) -> EffectiveBroker:
     """Fill the spec's unset fields from the defaults. Maps and lists are replaced rather than merged.
 
@@ -383,7 +388,7 @@ def effective(spec: BrokerSpec, defaults: BrokerDefaults, image: str, operator_n
         },
     )
     storage, fallback = spec.storage, defaults.storage
-    image = spec.image or defaults.image or image
+    image = spec.image or default_image(defaults, image)
     # The chart's default name is not published, so pulling it without a digest could run someone else's code.
     is_local = image.partition(":")[0] == "anvilmq/broker" and "@" not in image
     return EffectiveBroker(

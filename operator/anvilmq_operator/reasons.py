@@ -131,6 +131,9 @@ class Reason(StrEnum):
     ACTIVE = "Active"
 
 
+NEEDS_NEWER_BROKER: Final = frozenset({Reason.BROKER_TOO_OLD, Reason.BROKER_UPGRADING})
+"""Reasons which mean that a resource is waiting for a newer broker."""
+
 STALLED: Final = frozenset(
     {
         Reason.INVALID_SCHEDULE,

@@ -19,7 +19,7 @@ from anvilmq_operator import conditions, model
 from anvilmq_operator.plan import blockers, definition, run, run_health, verdicts, view
 from anvilmq_operator.plan.definition import Rejection, Stored
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
-from anvilmq_operator.reasons import STALLED, Condition, Reason
+from anvilmq_operator.reasons import NEEDS_NEWER_BROKER, STALLED, Condition, Reason
 from anvilmq_proto.v1 import flow_service_pb2
 
 
@@ -248,8 +248,7 @@ class Registry:
 
     def needing_newer_broker(self) -> set[str]:
         """Return the namespaces in which a resource is waiting for a newer broker."""
-        reasons = (Reason.BROKER_UPGRADING, Reason.BROKER_TOO_OLD)
-        return {key.namespace for key, entry in self.entries.items() if entry.reason in reasons}
+        return {key.namespace for key, entry in self.entries.items() if entry.reason in NEEDS_NEWER_BROKER}
 
     def pooled_queues(self, namespace: str) -> set[str]:
         """Return the queues for which a pool starts workers when they are needed."""

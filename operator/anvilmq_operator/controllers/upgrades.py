@@ -54,7 +54,7 @@ class Upgrades:
     def __init__(
         self, settings: Settings, brokers: Brokers, registry: Registry, clock: Clock, queue: Callable[[model.Key], None]
     ) -> None:
-        image = settings.broker_defaults.image or settings.broker_image
+        image = model.default_image(settings.broker_defaults, settings.broker_image)
         self._policy = Policy(image, settings.max_concurrent_upgrades, settings.upgrade_timeout_seconds * 1_000)
         self._registry = registry
         self._clock = clock

@@ -118,7 +118,7 @@ def decide(member: Member, state: Progress, policy: Policy, now_ms: int, *, is_r
     """Advance one Broker. `is_running` is true if every replica runs `member.image` and responds."""
     if not _follows(member, policy):
         return Decision(member.pinned_image, _turn_after_pinning(member, state, policy, now_ms))
-    is_outdated = member.image not in ("", policy.image)
+    is_outdated = _is_outdated(member, policy)
     phase = _phase(member, policy)
     is_unpinned = member.was_pinned and not member.pinned_image
     if is_outdated and (is_unpinned or (member.pinned_image and phase is None)):
@@ -150,8 +150,7 @@ def set_aside(member: Member) -> Member:
 
 def is_waiting(member: Member, policy: Policy) -> bool:
     """Return whether a Broker has yet to get the default image or a turn."""
-    is_outdated = member.image not in ("", policy.image)
-    return is_outdated and not member.pinned_image and _phase(member, policy) is None
+    return _is_outdated(member, policy) and not member.pinned_image and _phase(member, policy) is None
 
 
 def is_in_turn(member: Member, policy: Policy) -> bool:
@@ -201,6 +200,10 @@ def _phase(member: Member, policy: Policy) -> Phase | None:
 
 def _follows(member: Member, policy: Policy) -> bool:
     return member.pinned_image in ("", policy.image)
+
+
+def _is_outdated(member: Member, policy: Policy) -> bool:
+    return member.image not in ("", policy.image)
 
 
 def _failed_before(member: Member) -> bool:

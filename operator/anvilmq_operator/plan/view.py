@@ -10,7 +10,7 @@ import msgspec
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan.verdicts import Verdict
-from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
+from anvilmq_operator.reasons import NEEDS_NEWER_BROKER, STALLED, Condition, Reason, Status
 
 
 class BrokerState(StrEnum):
@@ -104,7 +104,7 @@ def template_view(template: model.Resource) -> TemplateView:
         version=template.spec.get("version", ""),
         is_stuck=template.is_paused or (is_current and ready["reason"] in {Reason.TEMPLATE_NOT_READY, *STALLED}),
         is_early_hook=is_early_hook(template),
-        needs_newer_broker=is_current and ready["reason"] in (Reason.BROKER_TOO_OLD, Reason.BROKER_UPGRADING),
+        needs_newer_broker=is_current and ready["reason"] in NEEDS_NEWER_BROKER,
         slots=_slots(template),
     )
 
