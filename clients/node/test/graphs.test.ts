@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { createRequire } from "node:module";
 import { test } from "node:test";
 import { chain, flowOutcome, Graph, item, parallel, param, templateRun, UnrecoverableError } from "@anvilmq/client";
 import { rpc, setup, until } from "./support";
@@ -341,4 +342,10 @@ test("a limited run passes its slot on once a processor that timed out has stopp
   await until(() => events.length === 4);
   assert.ok(Date.now() - stoppedAt < 29_000, "the broker waited as if the worker had sent no report");
   assert.deepEqual(events, ["start", "end", "start", "end"]);
+});
+
+test("a truncated plan is rejected instead of passing for a complete one", async () => {
+  const { planRetry } = createRequire(require.resolve("@anvilmq/client"))("./graphs/retries");
+  const connection = { require: async () => {}, call: async () => ({ steps: [{ path: "pay" }], truncated: true }) };
+  await assert.rejects(planRetry(connection, {}), { reason: "OUT_OF_RANGE", message: /more than 1 jobs/ });
 });

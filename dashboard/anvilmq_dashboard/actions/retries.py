@@ -100,7 +100,10 @@ async def _name_steps(context: Context, request: flow_api.RetryFlowRequest | job
         plan = await retry_plans.fetch(context.admin, request)
     except errors.FailedPrecondition as error:
         return f" At the moment, the retry would be refused: {error.message}."
-    return describe_steps(retry_plans.steps_to_run(plan)) + warnings(plan.later_steps, plan.warnings)
+    text = describe_steps(retry_plans.steps_to_run(plan))
+    if plan.truncated:
+        text += f" This covers only the first {len(plan.steps):,} jobs of the retry."
+    return text + warnings(plan.later_steps, plan.warnings)
 
 
 def describe_steps(steps: Sequence[flow_api.PlannedStep]) -> str:

@@ -1,3 +1,5 @@
+import { status } from "@grpc/grpc-js";
+import { AnvilError } from "../common/errors";
 import { type Init, toJson } from "../common/payloads";
 import { anything, shape, text } from "../common/validation";
 import * as api from "../generated/api";
@@ -46,7 +48,12 @@ function stepNames(value: unknown, path: string): void {
 
 export async function planRetry(connection: Connection, flow: Init<api.RetryFlowRequest>): Promise<PlannedStep[]> {
   await connection.require("retry_plans");
-  const { steps } = await connection.call("PlanRetry", { flow });
+  const { steps, truncated } = await connection.call("PlanRetry", { flow });
+  if (truncated) {
+    const problem = `the retry resets more than ${steps.length} jobs, which is the most that a plan lists`;
+    const remedy = "use `anvilmq flow retry --dry-run` to read the first ones, or call retry without a plan";
+    throw new AnvilError({ code: status.OUT_OF_RANGE, message: `${problem}; ${remedy}` });
+  }
   // A graph or a loop is left out if the plan lists the steps inside it.
   const containers = new Set(steps.map(({ path }) => path.split(".").slice(0, -1).join(".")));
   return steps

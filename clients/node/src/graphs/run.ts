@@ -82,7 +82,10 @@ export class GraphRun<Result = Untyped> {
     }
   }
 
-  /** Resolves to the steps that `retry` would run with these options, or rejects as it would. It changes nothing. */
+  /**
+   * Resolves to the steps that `retry` would run with these options, or rejects as it would. It changes nothing.
+   * It also rejects, with the reason OUT_OF_RANGE, if the retry resets more than 10,000 jobs.
+   */
   async planRetry(options: GraphRetryOptions = {}): Promise<PlannedStep[]> {
     return planRetry(this.#connection, await retryRequest(this.#connection, this.id, options));
   }
