@@ -5,6 +5,7 @@ from __future__ import annotations
 import _socket
 import asyncio
 import contextlib
+import encodings.idna  # noqa: F401 - a fork during the first lookup would otherwise inherit the lock of this import
 import os
 import socket
 import ssl
