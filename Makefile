@@ -57,7 +57,7 @@ unit: $(STAMP) ## Run the unit tests (ARGS=FILE or ARGS="-k receipt")
 	@$(PYTEST) -o testpaths=tests/unit $(ARGS)
 
 e2e: $(STAMP) ## Test with real processes, servers, a browser and a cluster
-	@BIN=$(BIN) tools/e2e.sh e2e-processes $(E2E_FIRST) $(E2E_CONTAINERS) $(E2E_HOST) $(E2E_ALONE)
+	@BIN=$(BIN) tools/e2e.sh e2e-processes $(E2E_CONTAINERS) $(E2E_HOST) $(E2E_ALONE)
 
 static: lint
 lint: docs ## Check style, types, imports, the gRPC API and the manual

@@ -2,9 +2,8 @@
 
 ##@ suites: Suites that `make e2e` and CI run
 
-# CI runs the first two lists in turn, and the others at the same time. The first list installs the container engine.
-E2E_FIRST := e2e-local
-E2E_ALONE := e2e-celery e2e-failover
+# CI runs the first list alone, and the others at the same time. e2e-local installs the container engine with APT.
+E2E_ALONE := e2e-celery e2e-failover e2e-local
 E2E_HOST := workflows e2e-lowest e2e-extras e2e-behaviour e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-s3 e2e-monitoring e2e-data
 E2E_CONTAINERS := e2e-images e2e-cluster
 

@@ -17,11 +17,11 @@ last:
 \t@touch ran
 """
 CI_MAKEFILE = """
-list-E2E_FIRST list-E2E_ALONE list-E2E_HOST:
+list-E2E_ALONE list-E2E_HOST:
 \t@echo host
 list-E2E_CONTAINERS:
 \t@echo cluster
-setup lint test images e2e-processes host:
+setup lint test e2e-processes host:
 \t@true
 cluster:
 \t@sleep 1; exit 1
@@ -34,7 +34,7 @@ def make(target):
 
 
 def listed_suites():
-    return [name for group in ("FIRST", "ALONE", "HOST", "CONTAINERS") for name in make(f"list-E2E_{group}").split()]
+    return [name for group in ("ALONE", "HOST", "CONTAINERS") for name in make(f"list-E2E_{group}").split()]
 
 
 def test_suites_continue_after_a_failure_and_end_with_the_failed_tests(tmp_path):
@@ -55,9 +55,6 @@ def test_ci_waits_for_the_container_suites_and_reports_their_failure(tmp_path):
         shutil.copy(ROOT / name, tmp_path / name)
     (tmp_path / "Makefile").write_text(CI_MAKEFILE)
     (tmp_path / "micromamba").symlink_to(shutil.which("true"))
-    # Without its control group, the script cannot change the CPU weights of a CI run that contains this test.
-    (tmp_path / "sed").write_text(f'#!/bin/sh\n[ "$3" = /proc/self/cgroup ] || exec {shutil.which("sed")} "$@"\n')
-    (tmp_path / "sed").chmod(0o755)
     environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "MAKEFLAGS": "--no-print-directory"}
     result = subprocess.run(["bash", ".ci/run"], cwd=tmp_path, env=environment, capture_output=True, text=True)
     assert (result.returncode, result.stdout.splitlines()[-1]) == (1, "cluster: see its output above")
