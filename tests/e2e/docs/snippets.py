@@ -44,6 +44,13 @@ def commands(snippet: Snippet) -> list[Command]:
     return [Command(line, output.strip()) for line, _, output in split]
 
 
+def matches(expected: str, output: str) -> bool:
+    """Compare output with a page. The widths of columns may differ, because times depend on the machine."""
+    pattern = ".*".join(re.escape(part) for part in expected.split("…"))
+    pattern = re.sub(r"(\\ ){2,}", " {2,}", pattern)
+    return re.fullmatch(pattern, output, re.DOTALL) is not None
+
+
 def with_ports(snippet: Snippet, grpc: str, http: str, api: str) -> Snippet:
     """Give `anvilmq dev` the test's ports, because it does not read them from the environment."""
     if not snippet.text.startswith("$ anvilmq dev"):
@@ -102,8 +109,7 @@ class Shell:
         )
         transcript = f"$ {command.line}\n{result.stdout}{result.stderr}"
         assert result.returncode == int(is_try and "  failed" in command.output), transcript
-        pattern = ".*".join(re.escape(part) for part in command.output.split("…"))
-        assert re.fullmatch(pattern, result.stdout.strip(), re.DOTALL), f"{transcript}\nexpected: {command.output}"
+        assert matches(command.output, result.stdout.strip()), f"{transcript}\nexpected: {command.output}"
 
     def leave_running(self, line: str) -> None:
         with (self._directory / f"running-{len(self._running)}.log").open("wb") as log:
