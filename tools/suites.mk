@@ -53,14 +53,16 @@ e2e-disk: $(STAMP) ## Test power cuts and I/O errors, and run a short soak (need
 	@$(PYTEST) tests/e2e/disk $(ARGS)
 	@$(MAKE) soak ARGS="--seconds 40"
 
-# Each release's data is opened and finished. e2e-data runs the remaining checks of the earlier releases on libSQL.
-POSTGRES_SAMPLE := not test_data.py or (not backup and (schema-27 or recorded_responses or unfinished_work))
+# `make thorough` runs all of these tests. The sample opens and finishes each release's data, and omits the conformance
+# tests of queues and schedules.
+POSTGRES_SAMPLE := -k "not test_data.py or (not backup and (schema-27 or recorded_responses or unfinished_work))" \
+	$(addprefix --ignore=tests/unit/conformance/,queues schedules test_long_life.py)
 e2e-postgres: $(STAMP) ## Test the store on PostgreSQL 18, and migration between stores
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.pgbouncer
 	@ANVILMQ_TEST_DATABASES=postgres ANVILMQ_MODEL_RUNS=$${ANVILMQ_MODEL_RUNS:-16} \
 		$(PYTEST) tests/e2e/postgres tests/unit/conformance $(RELEASED_DATA_TESTS) \
-		$(if $(ANVILMQ_TEST_THOROUGH),tests/e2e/processes/durable/test_message_kills.py,-k "$(POSTGRES_SAMPLE)") \
+		$(if $(ANVILMQ_TEST_THOROUGH),tests/e2e/processes/durable/test_message_kills.py,$(POSTGRES_SAMPLE)) \
 		tests/simulation/test_simulation.py::test_random_histories_on_a_persistent_database $(ARGS)
 
 e2e-failover: $(STAMP) ## Test replicas on PostgreSQL under faults, in a private network namespace (needs root)

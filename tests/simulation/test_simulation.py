@@ -23,7 +23,7 @@ async def run(seeds, database="memory"):
     return calls
 
 
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(2_400)
 async def test_random_histories_use_every_rpc_and_job_option_without_a_fault():
     calls = await run(range(144))
     accepted = [

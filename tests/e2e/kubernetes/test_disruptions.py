@@ -50,6 +50,7 @@ def test_killed_engine_restarts_within_its_container(kubectl: Kubectl) -> None:
     assert container_status(kubectl.get(POD))["restartCount"] == before["restartCount"]
 
 
+@pytest.mark.thorough
 def test_killed_container_restarts_within_its_pod(kubectl: Kubectl) -> None:
     before = kubectl.get(POD)
     with under_load(kubectl, "container"):
@@ -60,6 +61,7 @@ def test_killed_container_restarts_within_its_pod(kubectl: Kubectl) -> None:
     assert container_status(after)["lastState"]["terminated"]["exitCode"] == 137
 
 
+@pytest.mark.thorough
 def test_broker_exits_cleanly_on_drain_and_returns_after_uncordon(kubectl: Kubectl) -> None:
     before = kubectl.get(POD)
     node, uid = before["spec"]["nodeName"], before["metadata"]["uid"]

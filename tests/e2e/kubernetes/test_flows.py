@@ -17,7 +17,7 @@ from tests.support.rules import rule
 from tools.cluster import examples
 from tools.cluster.kubectl import Kubectl, Object
 
-pytestmark = pytest.mark.deployed
+pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 
 API: Final = "anvilmq.io/v1alpha1"
 TEMPLATE: Final = "flowtemplate/import-catalogue"

@@ -12,7 +12,7 @@ from tests.e2e.kubernetes.resources import BROKER, broker
 from tools.cluster import examples
 from tools.cluster.settings import ROOT
 
-pytestmark = pytest.mark.deployed
+pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 
 
 def test_overlay_with_a_prefix_and_labels_runs_the_example_flow(kubectl, tmp_path):

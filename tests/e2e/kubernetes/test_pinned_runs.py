@@ -54,6 +54,7 @@ def test_run_keeps_its_pods_and_clean_up_through_edits(shared):
     wait_until(lambda: not revisions(), "the last revision is deleted")
 
 
+@pytest.mark.thorough
 def test_revision_can_be_patched_so_its_template_can_be_deleted_with_cascade_orphan(kubectl):
     pod = {"spec": {"containers": [pools.container("sort < in > out && echo 'é \u2028 \U0001f680'")]}}
     kubectl.apply(resource("FlowTemplate", "etl", {"steps": [{"name": "load", "job": {"pod": pod}}]}))

@@ -90,6 +90,7 @@ def test_no_job_is_lost_across_migration_failover_upgrade_and_migration_back(kub
     assert kubectl("events", f"--for={BROKER}").count("MigrationCompleted") == 2
 
 
+@pytest.mark.thorough
 def test_missing_secrets_and_a_wrong_password_are_reported_until_they_are_fixed(kubectl):
     postgres = database.expose(kubectl)
     kubectl.apply(broker(storage={"postgres": postgres}))

@@ -5,7 +5,7 @@ import yaml
 
 from tests.e2e.kubernetes import shop
 
-pytestmark = pytest.mark.deployed
+pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 
 
 def test_run_that_is_applied_before_its_template_runs_the_new_version(kubectl, tmp_path):

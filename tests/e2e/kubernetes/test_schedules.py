@@ -45,6 +45,7 @@ def test_applied_scheduler_gets_a_broker_and_a_worker_pod_completes_its_jobs(kub
     assert kubectl.get(SCHEDULER)["status"]["nextScheduleTime"]
 
 
+@pytest.mark.thorough
 def test_edit_applies_to_subsequent_jobs(kubectl: Kubectl) -> None:
     kubectl.patch(SCHEDULER, {"spec": {"jobTemplate": {"data": {"format": "html"}}}})
     wait_for_reports(kubectl, " html")
@@ -78,6 +79,7 @@ def test_deleted_scheduler_is_removed_from_the_broker(kubectl: Kubectl) -> None:
 
 
 @pytest.mark.exclusive
+@pytest.mark.thorough
 def test_jobs_continue_without_the_operator_and_edits_apply_when_it_returns(kubectl: Kubectl) -> None:
     chart.stop_operator()
     try:

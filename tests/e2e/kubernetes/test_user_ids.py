@@ -4,7 +4,7 @@ import pytest
 
 from tests.e2e.kubernetes.resources import POD, broker, scheduler
 
-pytestmark = pytest.mark.deployed
+pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 
 
 def test_broker_stores_a_scheduler_as_an_arbitrary_user(kubectl):

@@ -94,6 +94,7 @@ def test_edit_and_prune_reach_the_broker(app, kubectl):
     wait_until(lambda: "3 4 * * *" not in schedules_in_broker(kubectl), "the broker has removed the schedule")
 
 
+@pytest.mark.thorough
 def test_invalid_schedule_is_degraded_until_it_is_corrected(app, kubectl):
     commit(app, resources.scheduler(schedule="0 24 * * *"))
 
@@ -106,6 +107,7 @@ def test_invalid_schedule_is_degraded_until_it_is_corrected(app, kubectl):
     assert "0 23 * * *" in schedules_in_broker(kubectl)
 
 
+@pytest.mark.thorough
 def test_flow_run_with_a_ttl_runs_once_under_self_healing(app, kubectl, monkeypatch):
     monkeypatch.setitem(app.spec["syncPolicy"]["automated"], "selfHeal", value=True)
     params = {"bucket": "s3://drop", "day": "once"}
@@ -144,6 +146,7 @@ def test_postsync_hook_runs_once_per_sync(app, kubectl):
     assert completed_jobs(kubectl, published) == [published] * 2
 
 
+@pytest.mark.thorough
 def test_failed_postsync_hook_fails_the_sync_and_runs_again_on_retry(app, kubectl):
     hook = load_hook()
     hook["spec"]["params"] = {"bucket": "s3://missing", "day": "failing"}
