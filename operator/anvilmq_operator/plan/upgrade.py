@@ -30,7 +30,7 @@ class Turn(msgspec.Struct, frozen=True):
 
 
 class Member(msgspec.Struct, frozen=True):
-    """What the upgrade needs to know about one Broker.
+    """The state of one Broker during an upgrade.
 
     Attributes:
         image: The image of its workload, or an empty string for a new Broker.

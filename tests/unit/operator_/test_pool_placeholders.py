@@ -1,4 +1,4 @@
-"""Names of the handlers that stand in for deleted resources in the managed pool."""
+"""Names of the placeholder handlers for deleted resources in the managed pool."""
 
 from unittest.mock import AsyncMock, Mock
 

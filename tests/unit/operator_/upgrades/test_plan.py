@@ -49,7 +49,7 @@ CASES = {
     "the failed broker goes first": ([old("a"), turned("b", Phase.FAILED, "bad", is_healthy=False)], "b", "", False),
     "a needed broker goes next": ([old("a"), old("b", is_needed=True)], "b", "", False),
     "but not after a stop": ([turned("a", Phase.FAILED), old("b", is_needed=True)], "", "", True),
-    "bystanders block nobody": ([old("a", is_absent=True), SICK, old("t")], "t", "", False),
+    "bystanders cause no delay": ([old("a", is_absent=True), SICK, old("t")], "t", "", False),
     "bystanders follow a success": ([PROOF, old("a", is_absent=True), SICK, old("t"), old("u")], "tu", "as", False),
     "bystanders go if there is no other": ([SICK, old("p", pinned_image="old")], "", "s", False),
 }

@@ -130,7 +130,7 @@ async def test_image_that_a_webhook_rewrites_is_upgraded_once(fleet):
     assert (fleet.reason("alpha"), fleet.image("beta")) == ("Current", f"mirror.test/{NEW}")
 
 
-async def test_brokers_that_cannot_take_a_turn_block_nobody(fleet):
+async def test_brokers_that_cannot_take_a_turn_do_not_delay_the_others(fleet):
     await fleet.create("a-paused", "b-suspended", "c-unready", "d-terminating", "healthy")
     await fleet.edit("a-paused", annotations={model.PAUSE: "paused"})
     await fleet.edit("b-suspended", suspend=True)
@@ -226,7 +226,7 @@ async def test_resources_that_need_the_new_version_stall_once_the_upgrade_has_st
     assert harness.reason("JobScheduler", "nightly", "Stalled") == "BrokerTooOld"
 
 
-async def test_random_restarts_and_refusals_never_spread_a_crashing_image(fleet):
+async def test_random_restarts_and_rejected_writes_never_spread_a_crashing_image(fleet):
     rng = random.Random(0)
     await fleet.create("alpha", "beta", "gamma")
     fleet.api.fail(500, method="PATCH", kind=rng.choice(["Broker", "StatefulSet"]), times=2)

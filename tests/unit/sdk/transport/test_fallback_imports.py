@@ -1,4 +1,4 @@
-"""A process that is forked while another thread imports a module inherits that import's lock, and waits for it for ever."""
+"""A process that is forked during an import in another thread inherits its lock, and can then deadlock."""
 
 import subprocess
 import sys
