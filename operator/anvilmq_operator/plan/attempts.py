@@ -82,10 +82,25 @@ def running_problem(pod: Live, first: str = "") -> tuple[str, str] | None:
     return None
 
 
+def has_started(pod: Live) -> bool:
+    """Return whether the pod has no container left to start.
+
+    The kubelet keeps a pod's previous phase until it has shut the pod down. A pod that exits quickly is therefore
+    still Pending for a while, and only its containers show that it has run.
+    """
+    if pods.phase(pod) != "Pending":
+        return True
+    init_states = [container_state(pod, name) for name in init_containers(pod, sidecars=False)]
+    if any(state.get("terminated", {}).get("exitCode") for state in init_states):
+        return True
+    main_states = [container_state(pod, name) for name in main_containers(pod)]
+    return all("running" in state or "terminated" in state for state in main_states)
+
+
 def is_starting(pod: Live) -> bool:
     """Return whether the pod is waiting for Kubernetes. A slow init container is the user's own work."""
     steps = init_containers(pod, sidecars=False)
-    return pods.phase(pod) == "Pending" and not any("running" in container_state(pod, name) for name in steps)
+    return not has_started(pod) and not any("running" in container_state(pod, name) for name in steps)
 
 
 def start_problem(pod: Live) -> str:

@@ -292,10 +292,8 @@ class PodAttempt:
                 return await self._succeed(live, job_pods, job_pods)
             elif attempts.ending(live) is not None or attempts.has_failed(live, job_pods):
                 raise await self._failure(live, job_pods)
-            elif not job_pods or attempts.is_starting(job_pods[-1]):
-                cause = await self._start.report(live, job_pods[-1] if job_pods else None)
-                if is_overdue:
-                    self._start.check_timeout(cause)
+            elif self._start.is_waiting(job_pods):
+                await self._start.report(live, job_pods, view, is_overdue=is_overdue)
                 await self._waiter.pause(self._start.recheck_s(RECHECK_S), view.changed)
             else:
                 self._check_running(live, job_pods[-1])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from anvilmq.outcomes import HandlerFailed
@@ -11,6 +12,7 @@ from anvilmq_operator.plan import attempts, pods
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner.cluster import Cluster
 from anvilmq_operator.runner.waiter import Waiter
+from anvilmq_operator.runner.watches import JobView
 from anvilmq_operator.runner.workspaces import StepWorkspace
 
 RECHECK_S: Final = 5.0
@@ -31,6 +33,19 @@ class StartReports:
         self._waiter = waiter
         self._timeout_s = timeout_s
         self._began_at: float | None = None
+        self._started_pod: str | None = None
+
+    def is_waiting(self, job_pods: Sequence[Live]) -> bool:
+        """Return whether a Job's latest pod has yet to start.
+
+        A start is remembered, because a watch that lags can deliver an earlier state after a read.
+        """
+        if not job_pods:
+            return True
+        pod = job_pods[-1]
+        if attempts.has_started(pod):
+            self._started_pod = pod["metadata"]["uid"]
+        return pod["metadata"]["uid"] != self._started_pod and attempts.is_starting(pod)
 
     def reset(self) -> None:
         """End the current wait."""
@@ -56,8 +71,20 @@ class StartReports:
         interval_s = max(RECHECK_S * self._cluster.pace, self.waited_s() / 20)
         return min(interval_s, longest_s, self._timeout_s or longest_s)
 
-    async def report(self, job: Live, pod: Live | None) -> str:
-        """Report what delays the pod, and return it."""
+    async def report(self, job: Live, job_pods: Sequence[Live], view: JobView, *, is_overdue: bool) -> None:
+        """Report what delays the Job's pod. Raise HandlerFailed if the wait was overdue when the pods were read."""
+        cause = await self._find_cause(job, job_pods[-1] if job_pods else None)
+        # The pod may have started during the requests for the cause.
+        if not self.is_waiting(view.pods):
+            return
+        if cause:
+            self._notes.block("PodNotStarting", f"the pod cannot start yet: {cause}")
+        else:
+            self._notes.unblock()
+        if is_overdue:
+            self.check_timeout(cause)
+
+    async def _find_cause(self, job: Live, pod: Live | None) -> str:
         recently = self._cluster.now() - RECHECK_S / 2
         waited_s = self.waited_s()
         if pod is not None:
@@ -72,8 +99,4 @@ class StartReports:
         if not cause and waited_s >= SLOW_START_S:
             node = pod["spec"].get("nodeName") if pod else None
             cause = f"node {node} has not started its containers" if node else "Kubernetes has not placed it on a node"
-        if cause:
-            self._notes.block("PodNotStarting", f"the pod cannot start yet: {cause}")
-        else:
-            self._notes.unblock()
         return cause

@@ -138,6 +138,18 @@ def test_slow_init_container_does_not_count_toward_the_start_timeout():
     assert attempts.is_starting(pod("Pending", sidecar={"running": {}}, init=exited(0)))
 
 
+def test_pending_pod_whose_outcome_is_decided_is_not_starting():
+    assert not attempts.is_starting(pod("Pending", init=exited(0), main=exited(0)))
+    assert not attempts.is_starting(pod("Pending", init=exited(0), main=exited(1)))
+    assert not attempts.is_starting(pod("Pending", init=exited(1)))
+
+
+def test_pod_is_starting_until_its_last_container_has_started():
+    live = pod("Pending", init=exited(0), main={"running": {}})
+    live["spec"]["containers"].append({"name": "second"})
+    assert attempts.is_starting(live)
+
+
 EVICTED = [
     {"type": "DisruptionTarget", "status": "True", "reason": "Drain", "lastTransitionTime": "2027-01-15T07:00:05Z"}
 ]

@@ -8,6 +8,7 @@ import pytest
 from anvilmq import Anvil
 from anvilmq.pods import attempt
 from anvilmq.pods.handlers import Handler, Pool
+from anvilmq_operator.clock import SystemClock
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.runner import cleanup, cluster, program, start_reports, watches
 from anvilmq_operator.settings import Access
@@ -32,6 +33,7 @@ class Rig:
         self.api, self.app, self._url, self.queue = api, app, url, queue
         self._access = Access(api.url, directory / "token", directory / "ca.crt")
         self.add = app.ref(queue, "work").add
+        self.clock = SystemClock()
 
     @contextlib.asynccontextmanager
     async def runner(self, **options):
@@ -41,7 +43,10 @@ class Rig:
 
     @contextlib.asynccontextmanager
     async def running(self, config):
-        async with Anvil(self._url) as app, program.running(app, config, self._access) as (worker, stop):
+        async with (
+            Anvil(self._url) as app,
+            program.running(app, config, self._access, clock=self.clock) as (worker, stop),
+        ):
             yield worker, stop
             stop()
             await worker.wait()
