@@ -160,7 +160,10 @@ def _check_configuration(info: system.GetServerInfoResponse) -> Iterator[Finding
         yield Finding("version", "warning", f"client {version}, broker {info.version}", remedy)
     # Other new features are refused when they are used. These arrived with run_times, and are only missing from reports.
     if "run_times" not in info.features:
-        missing = "notices of failed backfills, metrics by job name and lists and counts of runs that wait for a slot"
+        missing = (
+            "notices of failed backfills, metrics by job name, run IDs in the audit log, and reports of a run's time, "
+            "of runs outside a limit and of runs that wait for a slot"
+        )
         yield Finding("features", "warning", f"{missing} need a newer broker", "Upgrade the broker to 0.7 or later.")
     limits = info.limits
     yield Finding(

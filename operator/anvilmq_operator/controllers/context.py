@@ -40,6 +40,8 @@ HANDLERS: Final = "Handlers"
 """Values of `Key.kind` for queued tasks that do not reconcile a resource. The values also appear as metric labels."""
 
 BROKER_LOOKUP_INTERVAL_MS: Final = 5_000
+_NOTICE_FEATURES: Final = {model.FLOW_TEMPLATE: "template_failures", model.JOB_SCHEDULER: "run_times"}
+"""The feature of a broker that counts each kind's failed runs. A scheduler's counts arrived together with run_times."""
 
 
 class Context:
@@ -90,17 +92,19 @@ class Context:
             self.queue_dependents(key)
             return
         after = self.registry.brokers[key.namespace]
-        if self.misses_failed_runs(after) != (before is not None and self.misses_failed_runs(before)):
-            for template in self.registry.of(key.namespace, model.FLOW_TEMPLATE):
-                self.queue.add(template.key)  # Its warning about notices has changed.
+        for kind in _NOTICE_FEATURES:
+            was_missing = before is not None and self.misses_failed_runs(kind, before)
+            if self.misses_failed_runs(kind, after) != was_missing:
+                for entry in self.registry.of(key.namespace, kind):
+                    self.queue.add(entry.key)  # Its warning about notices has changed.
         if after.state is not (before.state if before else BrokerState.MISSING):
             # Recheck the namespace's other resources. They are sent to the broker if it became ready, and are otherwise
             # marked as waiting.
             self.queue.add(model.Key(RESYNC, key.namespace, ""))
 
-    def misses_failed_runs(self, broker: BrokerView) -> bool:
-        """Return whether notices are on, but the broker is too old to count the failed runs of its templates."""
-        return self.notices.is_enabled and broker.lacks("template_failures") and not broker.awaits_upgrade
+    def misses_failed_runs(self, kind: str, broker: BrokerView) -> bool:
+        """Return whether notices are on, but the broker is too old to count the failed runs of templates or schedulers."""
+        return self.notices.is_enabled and broker.lacks(_NOTICE_FEATURES[kind]) and not broker.awaits_upgrade
 
     def queue_dependents(self, template: model.Key) -> None:
         """Queue the resources that a change of the template can affect."""

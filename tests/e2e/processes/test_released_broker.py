@@ -12,9 +12,11 @@ from msgspec.structs import replace
 from anvilmq import Graph, JobFailed, errors
 from anvilmq.admin import Admin
 from anvilmq.graphs import Concurrency, param
+from anvilmq_broker.gateway.features import SUPPORTED
 from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.notices import Notices
 from anvilmq_proto.v1.flow_service_pb2 import ListApprovalsRequest, ListApprovalsResponse
+from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 from tests.compatibility import interfaces, released_brokers
 from tests.e2e.cli.commands import Commands
 from tests.e2e.kubernetes.resources import JOB
@@ -26,6 +28,7 @@ from tests.e2e.processes.operator_.runner_rig import RUNNING, SOON, WAIT
 from tests.e2e.processes.pinned_broker import TOO_OLD, failed_run
 from tests.support.dashboard_site import api_client, http_client, text_of
 from tests.support.waiting import until
+from tests.unit.operator_.harness import make_scheduler
 from tests.unit.operator_.runs import apply, make_graph, poll, work
 
 rig, pipelines = runner_rig.rig, pipeline_rig.pipelines
@@ -109,6 +112,8 @@ async def test_commands_that_need_a_newer_broker_name_it(app, commands):
 def test_doctor_names_the_features_that_no_command_can_refuse(commands):
     output = commands.run("doctor").out
     assert "notices of failed backfills" in output
+    assert "run IDs in the audit log" in output
+    assert "reports of a run's time, of runs outside a limit" in output
     assert "runs that wait for a slot need a newer broker" in output
 
 
@@ -220,6 +225,23 @@ async def test_notices_name_a_failed_step_and_work_that_never_starts(harness, re
     await harness.ctx.notices.send("shop")
     changes = [(change["name"], change["reason"]) for change in receiver[-1]["changes"]]
     assert changes == [("daily", "TemplateNotReady")]
+
+
+async def test_scheduler_warns_of_missing_notices_until_the_broker_is_upgraded(harness, receiver):
+    await apply(harness, "JobScheduler", make_scheduler())
+    (warning,) = harness.status("JobScheduler", "nightly")["warnings"]
+    assert warning.startswith(
+        "notices of failed backfills, and of failed runs that a success soon follows, need a newer"
+    )
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.7.0", features=SUPPORTED)
+    await harness.broker_status()
+    await harness.settle()
+    assert "warnings" not in harness.status("JobScheduler", "nightly")
+
+
+async def test_scheduler_has_no_warning_while_notices_are_off(harness):
+    await apply(harness, "JobScheduler", make_scheduler())
+    assert "warnings" not in harness.status("JobScheduler", "nightly")
 
 
 def test_upgrade_is_undone_by_starting_the_released_broker_from_its_backup(tmp_path):

@@ -17,6 +17,10 @@ from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
 MAX_WARNINGS: Final = 16
+_NO_NOTICES: Final = (
+    "notices of failed backfills, and of failed runs that a success soon follows, need a newer broker; set a newer "
+    "spec.image on the Broker"
+)
 
 
 class SchedulerKind(Kind):
@@ -48,29 +52,35 @@ class SchedulerKind(Kind):
             if plan.is_applied(resource):
                 return plan.during_outage(resource, self.broker, status or dict(resource.status), now)
         elif status is not None:
-            return await _add_details(self.ctx, resource, status)
+            return await _add_details(self.ctx, resource, self.broker, status)
         elif stored is not None and stored.uid == resource.uid and self._entry and self._entry.is_stalled:
             return plan.with_runs(resource, dict(resource.status), stored, now)
         return status
 
 
-async def _add_details(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> dict[str, Any]:
+async def _add_details(
+    ctx: Context, resource: model.Resource, broker: view.BrokerView, status: dict[str, Any]
+) -> dict[str, Any]:
     """Add scheduler-specific details to the status.
 
     If the broker has accepted the spec, add the schedule's description and warnings. Otherwise, apply `spec.suspend` to
     the previous version that the broker still has, and mention that version.
     """
     if conditions.is_true(status, Condition.READY):
-        return await _describe(ctx, resource, status)
+        return await _describe(ctx, resource, broker, status)
     unreachable = conditions.reason_of(status, Condition.READY) in (Reason.BROKER_NOT_READY, Reason.BROKER_DENIED)
     return status if unreachable or "appliedHash" not in status else await _sync_previous(ctx, resource, status)
 
 
-async def _describe(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> dict[str, Any]:
+async def _describe(
+    ctx: Context, resource: model.Resource, broker: view.BrokerView, status: dict[str, Any]
+) -> dict[str, Any]:
     # Warnings are refreshed because those about daylight saving time expire.
     kept = _workspace_warnings(ctx, resource)
     if warning := ctx.registry.dry_run(resource.key).warning:
         kept.append(warning)
+    if ctx.misses_failed_runs(model.JOB_SCHEDULER, broker):
+        kept.append(_NO_NOTICES)
     is_current = plan.is_applied(resource) and "description" in status and "warnings" not in status and not kept
     if is_current or "description" in ctx.statuses.undeclared(resource.key.kind):
         return status

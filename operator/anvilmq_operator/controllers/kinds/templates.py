@@ -113,7 +113,7 @@ class TemplateKind(Kind):
         outlines, outer = self.ctx.registry.outlines[self.namespace], workspaces.outline(self.resource.spec)
         current = [one[: conditions.MAX_MESSAGE] for one in workspaces.sharing_warnings(outer, outlines)]
         current += shared_slots.warnings(outer, outlines)
-        current += [_NO_NOTICES] if self.ctx.misses_failed_runs(self.broker) else []
+        current += [_NO_NOTICES] if self.ctx.misses_failed_runs(model.FLOW_TEMPLATE, self.broker) else []
         prefixes = (workspaces.WARNING_PREFIX, shared_slots.WARNING_PREFIX, _NO_NOTICES)
         others = [one for one in status.get("warnings", ()) if not one.startswith(prefixes)]
         if definition.is_applied(self.resource):
