@@ -17,12 +17,17 @@ class Request(NamedTuple):
 
 
 class Receiver:
-    """Records every request. While it is stopped, it refuses connections."""
+    """Records every request. While it is stopped, it refuses connections.
+
+    While `is_unavailable` is set, it responds with status 503, and records the requests in `refused` instead.
+    """
 
     def __init__(self):
         self.host, self.port = lifecycle.select_engine().host_address(), 0
         self.requests = []
         self.redirects = {}
+        self.is_unavailable = False
+        self.refused = []
 
     def __enter__(self):
         self.start()
@@ -37,7 +42,12 @@ class Receiver:
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self):
                 body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-                receiver.requests.append(Request(time.monotonic(), self.path, self.headers["Authorization"], body))
+                request = Request(time.monotonic(), self.path, self.headers["Authorization"], body)
+                if receiver.is_unavailable:
+                    receiver.refused.append(request)
+                    self.send_error(503)
+                    return
+                receiver.requests.append(request)
                 location = receiver.redirects.get(self.path)
                 self.send_response(307 if location else 200)
                 if location:

@@ -22,6 +22,8 @@ TAG = _TAGS.get(COMMIT, "0.1.0")
 NEW_TAG = yaml.safe_load((chart.DIRECTORY / "Chart.yaml").read_text(encoding="utf-8"))["appVersion"]
 HAS_POOLS = TAG != "0.1.0"
 HAS_PIPELINES = TAG >= "0.4.0"
+HAS_SLOTS = TAG >= "0.6.0"
+HAS_NOTICES = TAG >= "0.6.0"
 NAMES = ("operator", "broker", "worker")
 CELERY_IMAGE = f"{images.REPOSITORY}-celery:{COMMIT}"
 """The release's image, with the version of Celery in its lock file."""

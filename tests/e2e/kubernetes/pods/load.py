@@ -107,6 +107,11 @@ async def announce(job: Job, args: dict[str, str]) -> str:
     return args["text"]
 
 
+@app.job(queue="reports", name="take-turn")
+async def take_turn(job: Job, args: dict[str, str]) -> None:
+    print("turn", args["text"], flush=True)
+
+
 @app.job(queue="reports", name="deploy")
 async def deploy(job: Job, args: object) -> None:
     print("deployed", flush=True)

@@ -9,6 +9,9 @@ from tests.e2e.kubernetes.upgrades.procedure import HELM_FLAGS
 from tools.cluster import chart, images, lifecycle, settings
 from tools.cluster.commands import run
 
+NOTICE_INTERVAL_S = 5
+"""After several refusals, the operator waits five times as long before it sends a notice again."""
+
 
 @pytest.fixture
 def released_chart(cluster, checkout):
@@ -26,8 +29,12 @@ def released_chart(cluster, checkout):
         cluster("delete", "flowruns", "--all", "--all-namespaces")
         run("helm", "uninstall", chart.RELEASE, *HELM_FLAGS)
         cluster("delete", "--filename=crds")
-        values = f"--set-json=brokerDefaults.resources={json.dumps(settings.POD_REQUESTS)}"
-        run("helm", "install", chart.RELEASE, checkout / "charts" / "anvilmq", values, *HELM_FLAGS)
+        values = {"brokerDefaults.resources": settings.POD_REQUESTS}
+        if release.HAS_NOTICES:  # Only a namespace that has its own Secret sends any.
+            values["notices.allowedHosts"] = [engine.host_address()]
+            values["timers.noticeIntervalSeconds"] = NOTICE_INTERVAL_S
+        flags = [f"--set-json={name}={json.dumps(value)}" for name, value in values.items()]
+        run("helm", "install", chart.RELEASE, checkout / "charts" / "anvilmq", *flags, *HELM_FLAGS)
         yield
     finally:
         chart.install()

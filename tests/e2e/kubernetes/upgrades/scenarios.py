@@ -4,15 +4,24 @@ Each scenario is a generator. The chart is upgraded at its first `yield`. At the
 replaced by one with the current SDK, an empty /tmp and a new log.
 """
 
+import itertools
 import json
 from contextlib import suppress
 
 from anvilmq import errors
 from anvilmq.pods.handlers import MANAGED_POOL
-from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse
+from anvilmq_proto.v1.flow_service_pb2 import (
+    DecideApprovalRequest,
+    DecideApprovalResponse,
+    GetFlowRequest,
+    GetFlowResponse,
+    ListApprovalsRequest,
+    ListApprovalsResponse,
+)
 from anvilmq_proto.v1.job_service_pb2 import GetJobRequest, GetJobResponse
-from anvilmq_proto.v1.types_pb2 import JOB_STATE_DELAYED, WAIT_REASON_APPROVAL
-from tests.e2e.kubernetes import load, plugin, pools, release, resources
+from anvilmq_proto.v1.types_pb2 import JOB_STATE_DELAYED, WAIT_REASON_APPROVAL, WAIT_REASON_SLOT
+from tests.e2e.kubernetes import file_pipeline, load, plugin, pools, release, resources
+from tests.e2e.kubernetes.receiver import Receiver
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import examples
 
@@ -22,12 +31,17 @@ WAIT_SCRIPT = "until [ -e /tmp/finish ]; do sleep 1; done"
 
 def of_release():
     """Return the scenarios that the release has the features for."""
-    scenarios = [unfinished_work] if release.HAS_POOLS else []
+    # The notice comes first, so that the operator's pause after a refusal passes while the others finish.
+    scenarios = [pending_notice] if release.HAS_NOTICES else []
+    if release.HAS_POOLS:
+        scenarios.append(unfinished_work)
     if release.HAS_PIPELINES:
         scenarios += [running_schedule, pinned_pipeline, running_celery_task, nested_approval]
         scenarios += [saved_failures, held_job, failed_run]
     if release.TAG >= "0.5.0":
         scenarios += [outdated_run, celery_schedule]
+    if release.HAS_SLOTS:
+        scenarios.append(waiting_runs)
     return scenarios
 
 
@@ -283,6 +297,87 @@ def failed_run(kubectl):
 
     kubectl.wait("--for=condition=Succeeded", "flowrun/failed")
     assert outcome()[0] == before[0]
+
+
+def pending_notice(kubectl):
+    """Keep the notice of a failed run pending, because its receiver is unavailable until after the upgrade."""
+
+    def reports_the_run(requests):
+        changes = [change for request in list(requests) for change in json.loads(request.body)["changes"]]
+        return ("FlowRun", "expired", True) in [(one["kind"], one["name"], one["isProblem"]) for one in changes]
+
+    steps = [
+        {"name": "approve", "signal": {"timeoutSeconds": 1}},
+        {"name": "never", "dependsOn": ["approve"], "job": resources.JOB},
+    ]
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "anvilmq-notices"}}
+    with Receiver() as receiver:
+        receiver.is_unavailable = True
+        kubectl.apply(
+            secret | {"stringData": {"url": receiver.url("/notices")}},
+            resources.resource("FlowTemplate", "expiring", {"steps": steps}),
+            resources.run("expired", templateRef={"name": "expiring"}),
+        )
+        wait_until(lambda: reports_the_run(receiver.refused), "the released operator tries to send the notice", 240)
+
+        yield
+
+        receiver.is_unavailable = False
+
+        yield
+
+        wait_until(lambda: reports_the_run(receiver.requests), "the notice arrives", 240)
+    # The procedure ends by waiting for every FlowRun to succeed.
+    kubectl("delete", "flowrun/expired")
+
+
+def waiting_runs(kubectl):
+    """Keep one run in its template's only slot, and two in line. They must run in order, and one at a time."""
+
+    def turn(name, **fields):
+        job = {"queue": "reports", "name": "take-turn", "data": {"text": f"$(params.run) {name}"}}
+        return {"name": name, "job": job, **fields}
+
+    def wait_for_approval(app, flow_id):
+        def approvals():
+            request = ListApprovalsRequest(job_id=flow_id)
+            return app.client.call(ListApprovalsResponse, request, timeout_s=60).result().approvals
+
+        (approval,) = wait_until(approvals, f"run {flow_id} awaits approval", 240)
+        return approval
+
+    def assert_in_line(app, flow_ids):
+        for flow_id in flow_ids:
+            assert pools.stored(app, app.handle(flow_id)).wait.reason == WAIT_REASON_SLOT
+
+    steps = [
+        turn("begins"),
+        {"name": "approve", "dependsOn": ["begins"], "signal": {}},
+        turn("ends", dependsOn=["approve"]),
+    ]
+    spec = {"params": [{"name": "run"}], "concurrency": {"limit": 1}, "steps": steps}
+    kubectl.apply(resources.resource("FlowTemplate", "serial", spec))
+    flow_ids = []
+    # The released operator submits FlowRuns in any order, so each is created when the previous one has its flow.
+    for name in ("one", "two", "three"):
+        kubectl.apply(resources.run(name, templateRef={"name": "serial"}, params={"run": name}))
+        flow_ids.append(file_pipeline.flow_id(kubectl, name))
+    with pools.connected(kubectl) as app:
+        wait_for_approval(app, flow_ids[0])
+        assert_in_line(app, flow_ids[1:])
+
+    yield
+
+    with pools.connected(kubectl) as app:
+        for index, flow_id in enumerate(flow_ids):
+            approval = wait_for_approval(app, flow_id)
+            assert_in_line(app, flow_ids[index + 1 :])
+            decision = DecideApprovalRequest(job_id=approval.job_id, approve_json="true")
+            app.client.call(DecideApprovalResponse, decision, timeout_s=60).result()
+            app.handle(flow_id).result_sync(timeout=pools.WAIT)
+    # A step can run twice in a row, because delivery is at least once.
+    turns = [line for line, _ in itertools.groupby(logged(kubectl, "turn"))]
+    assert turns == ["one begins", "one ends", "two begins", "two ends", "three begins", "three ends"]
 
 
 def held_job(kubectl):
