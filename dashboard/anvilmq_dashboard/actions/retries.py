@@ -117,7 +117,7 @@ def describe_steps(steps: Sequence[flow_api.PlannedStep]) -> str:
 
 
 async def plan_done(context: Context, step: types.Job) -> tuple[str, list[flow_api.PlannedStep]]:
-    """Describe what runs if only this step is marked as done, and return the other failed steps among those."""
+    """Describe what runs if only this step is marked as done, and return the failed steps that can be marked with it."""
     if retry_plans.FEATURE not in context.info.features:
         return "", []
     # A completed step is repaired by giving it a result, and the plan is the same for every result.
@@ -125,6 +125,6 @@ async def plan_done(context: Context, step: types.Job) -> tuple[str, list[flow_a
     # If the retry is rejected, submitting the form shows the reason.
     with suppress(errors.FailedPrecondition):
         steps = retry_plans.steps_to_run(await retry_plans.fetch(context.admin, request))
-        failed = [other for other in steps if other.state == types.JOB_STATE_FAILED and not other.jobless]
+        failed = [other for other in steps if other.state == types.JOB_STATE_FAILED and other.can_be_done]
         return describe_steps(steps), failed[:_MAX_CHOICES]
     return "", []

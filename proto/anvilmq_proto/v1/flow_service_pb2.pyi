@@ -505,7 +505,7 @@ class PlanRetryResponse(_message.Message):
     def __init__(self, steps: _Optional[_Iterable[_Union[PlannedStep, _Mapping]]] = ..., truncated: bool = ..., retried_count: _Optional[int] = ..., pinned_templates: _Optional[_Iterable[str]] = ..., later_steps: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., already_done_steps: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PlannedStep(_message.Message):
-    __slots__ = ("job_id", "path", "name", "state", "jobless", "done", "removed")
+    __slots__ = ("job_id", "path", "name", "state", "jobless", "done", "removed", "can_be_done")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -513,6 +513,7 @@ class PlannedStep(_message.Message):
     JOBLESS_FIELD_NUMBER: _ClassVar[int]
     DONE_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
+    CAN_BE_DONE_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     path: str
     name: str
@@ -520,7 +521,8 @@ class PlannedStep(_message.Message):
     jobless: bool
     done: bool
     removed: bool
-    def __init__(self, job_id: _Optional[str] = ..., path: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., jobless: bool = ..., done: bool = ..., removed: bool = ...) -> None: ...
+    can_be_done: bool
+    def __init__(self, job_id: _Optional[str] = ..., path: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., jobless: bool = ..., done: bool = ..., removed: bool = ..., can_be_done: bool = ...) -> None: ...
 
 class CancelFlowRequest(_message.Message):
     __slots__ = ("flow_id", "reason", "force")

@@ -4,8 +4,9 @@ import re
 
 import pytest
 
-from anvilmq_proto.v1.flow_service_pb2 import AddFlowMergeRequest
+from anvilmq_proto.v1.flow_service_pb2 import AddFlowMergeRequest, GetFlowRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest, UpsertFlowTemplateRequest
+from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED
 from anvilmq_proto.v1.worker_service_pb2 import SettleJobsRequest
 from tests.support.dashboard_site import text_of
 from tests.support.sample_shop import spec
@@ -49,6 +50,37 @@ async def test_other_failed_steps_can_be_marked_in_the_same_request(site, flow_i
     assert "2 steps were marked as done" in text_of(await site.http.post(save, data={field: "on"}))
     assert (await site.job(flow_id)).finished_at_ms
     assert "already done" in text_of(await site.http.post(save, data={field: "on"}))
+
+
+async def test_only_steps_that_the_broker_can_mark_are_offered(site):
+    failing = spec("etl", policy=ONCE)
+    unresolvable = spec("etl", data=b'"$(steps.list.result.missing)"')
+    steps = [
+        {"name": "list", "job": spec("lists")},
+        {"name": "pay", "job": failing},
+        {"name": "bill", "job": failing},
+        {"name": "unattempted", "depends_on": ["list"], "job": unresolvable},
+        {"name": "report", "depends_on": ["bill"], "run_if": "RUN_IF_FINISHED", "job": failing},
+    ]
+    graph = {"steps": steps, "finally_steps": [{"name": "tidy", "job": failing}]}
+    template = {"name": "closing", "root": {"graph": graph}}
+    await site.admin.upsert_flow_template(UpsertFlowTemplateRequest(template=template))
+    flow_id = (await site.admin.run_flow_template(RunFlowTemplateRequest(template="closing"))).flow_id
+    await site.work("lists")
+    for count in (2, 1, 1):
+        await site.work("etl", count, error="Error: declined")
+    root = (await site.admin.get_flow(GetFlowRequest(job_id=flow_id))).root
+    failed = {child.job.node_key: child.job.job_id for child in root.children if child.job.state == JOB_STATE_FAILED}
+    assert failed.keys() == {"pay", "bill", "unattempted", "report", "tidy"}
+
+    dialog = await site.http.post(f"/edit/done?id={failed['pay']}")
+    assert re.findall(r"Also mark (\S+) as done", text_of(dialog)) == ["bill"]
+    save = f"/save/done?id={failed['pay']}&flow={flow_id}"
+    for name in ("unattempted", "report", "tidy"):
+        response = await site.http.post(save, data={f"also-{failed[name]}": "on"})
+        assert "cannot be marked as done" in text_of(response)
+    response = await site.http.post(save, data={f"also-{failed['bill']}": "on"})
+    assert "2 steps were marked as done" in text_of(response)
 
 
 async def test_list_tells_a_waiting_run_from_a_running_one(site, flow_id):

@@ -162,6 +162,7 @@ class PlannedStep(Value, frozen=True):
     jobless: bool
     done: bool
     removed: bool
+    can_be_done: bool
 
 
 class PlannedRetry(msgspec.Struct, frozen=True, array_like=True, tag=671):

@@ -69,6 +69,7 @@ def _step_message(step: PlannedStep) -> flow_pb.PlannedStep:
         jobless=step.jobless,
         done=step.done,
         removed=step.removed,
+        can_be_done=step.can_be_done,
     )
 
 

@@ -39,7 +39,7 @@ def find(tx: Transaction, nodes: Sequence[Job], done: DoneSteps) -> NamedSteps |
         if job.number in seen:
             continue
         seen.add(job.number)
-        if obstacle := _obstacle(job):
+        if obstacle := obstacle_of(job):
             return rejection_for(name, obstacle)
         is_done = _is_already_done(tx, name, job, done.result)
         if isinstance(is_done, Rejection):
@@ -68,7 +68,8 @@ def _by_name(tx: Transaction, jobs: Mapping[int, Job], root: Job, name: str) -> 
     return jobs.get(number)
 
 
-def _obstacle(job: Job) -> str | None:
+def obstacle_of(job: Job) -> str | None:
+    """Return why a job's own kind or state keeps it from being marked as done, if it does."""
     if job.is_jobless:
         return "it has no job of its own; name a step or item inside it, or decide an approval"
     if not job.graph_flags:

@@ -44,6 +44,7 @@ class Reset(NamedTuple):
         graphs: The nodes of graphs whose outcomes depend on the retry, whether or not they have finished.
         reopened: The runs among the jobs, which may have to take a slot again.
         is_plain_tree: Whether the flow is known to have no graph or durable handler, and so no slots or saved steps.
+        markable: In a retry that marks steps as done, the other unsuccessful steps that it could also mark.
     """
 
     jobs: Sequence[Job]
@@ -54,6 +55,7 @@ class Reset(NamedTuple):
     graphs: frozenset[int] = frozenset()
     reopened: Mapping[int, ReopenedRun] = {}
     is_plain_tree: bool = False
+    markable: frozenset[int] = frozenset()
 
 
 class StoredGraph:
@@ -128,10 +130,8 @@ class StoredGraph:
     def plan_with_done(self, root: Job, steps: Mapping[str, Job], allowed: list[str] | None) -> Reset | Rejection:
         """Plan a retry of the whole graph that keeps these steps' children and checkpoints, because they will not run."""
         for name, step in steps.items():
-            if self._path(step.number)[-1] != root.number:
-                return done_steps.rejection_for(name, "a handler called its graph; retry the caller instead")
-            if not all(job.terminal for job in self._descendants([step.number])):
-                return done_steps.rejection_for(name, "it has unfinished children; wait for them, or cancel them first")
+            if obstacle := self._obstacle_to_done(root, step):
+                return done_steps.rejection_for(name, obstacle)
         self._done = {step.number for step in steps.values()}
         reset = self.plan([root, *steps.values()], allowed)
         if isinstance(reset, Rejection):
@@ -140,7 +140,21 @@ class StoredGraph:
         for name, step in steps.items():
             if step.number not in resumed:
                 return done_steps.rejection_for(name, "the retry repeats a step before it; repair that step first")
-        return reset
+        others = [self.jobs[number] for number in resumed - self._done]
+        markable = frozenset(
+            job.number for job in others if job.state in _UNSUCCESSFUL and not self._obstacle_to_done(root, job)
+        )
+        return reset._replace(markable=markable)
+
+    def _obstacle_to_done(self, root: Job, step: Job) -> str | None:
+        """Return why no retry of the graph can mark a step as done, or None."""
+        if obstacle := done_steps.obstacle_of(step):
+            return obstacle
+        if self._path(step.number)[-1] != root.number:
+            return "a handler called its graph; retry the caller instead"
+        if not all(job.terminal for job in self._descendants([step.number])):
+            return "it has unfinished children; wait for them, or cancel them first"
+        return None
 
     def _reopened_runs(self, resumed: Iterable[Job]) -> dict[int, ReopenedRun]:
         runs = {}

@@ -69,6 +69,7 @@ def describe(tx: Transaction, command: PlanRetry) -> Applied:
         return Applied(plan, [])
     done = {step.number for step in plan.done}
     removed = {job.number for reset in plan.resets for job in reset.removed}
+    markable = {number for reset in plan.chosen for number in reset.markable}
     jobs = sorted((job for reset in plan.resets for job in (*reset.jobs, *reset.removed)), key=lambda job: job.number)
     listed = jobs[:_MAX_PLANNED_STEPS]
     ancestry = Ancestry(tx, listed)
@@ -83,6 +84,7 @@ def describe(tx: Transaction, command: PlanRetry) -> Applied:
             jobless=job.is_jobless,
             done=job.number in done,
             removed=job.number in removed,
+            can_be_done=job.number in markable,
         )
         for job in listed
     ]
