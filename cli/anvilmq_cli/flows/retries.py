@@ -156,8 +156,7 @@ def _print_warnings(
     from anvilmq.tooling import job_reasons
 
     if response.pinned_templates:
-        prefix = "" if is_applied else "after this retry, "
-        cli.terminal.note(prefix + job_reasons.repinned(response.pinned_templates))
+        cli.terminal.note(job_reasons.repinned(response.pinned_templates, is_applied=is_applied))
     if response.later_steps:
         cli.terminal.error(f"warning: flow {flow_id}: {job_reasons.later_steps(response.later_steps)}")
     for warning in response.warnings:

@@ -156,9 +156,12 @@ def edit_reaches_runs(count: int) -> str:
     )
 
 
-def repinned(templates: Iterable[str]) -> str:
-    """Say that a retry has moved a pinned run to the current definitions."""
-    return f"the run now uses the current pods and nested templates of {', '.join(templates)}"
+def repinned(templates: Iterable[str], *, is_applied: bool = True) -> str:
+    """Say that a retry has moved a pinned run to the current definitions, or that it would."""
+    definitions = f"the current pods and nested templates of {', '.join(templates)}"
+    if is_applied:
+        return f"the run now uses {definitions}"
+    return f"a retry would switch the run to {definitions}"
 
 
 def _describe_wait(checkpoint: types.Checkpoint) -> str:

@@ -191,6 +191,10 @@ def test_edit_and_retry_say_when_they_change_the_definitions_of_a_run(shell, bro
     flow_id = broker.call("RunFlowTemplate", template="etl").flow_id
     assert ("1 active run will start" in apply("v2")) == (policy == "AllRuns")
     shell.run("flow cancel", flow_id)
+    plan = shell.run("flow retry --dry-run", flow_id).err
+    would_switch = "a retry would switch the run to the current pods and nested templates of etl"
+    assert (would_switch in plan) == (policy == "NewRuns")
+    assert "now uses" not in plan
     assert ("now uses the current" in shell.run("flow retry", flow_id).err) == (policy == "NewRuns")
 
 
