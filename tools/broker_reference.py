@@ -151,6 +151,8 @@ def _declared_in(module: ast.Module) -> Iterator[Metric]:
         kind = node.func.attr if isinstance(node.func, ast.Attribute) else getattr(node.func, "id", "")
         strings = [arg.value for arg in node.args if isinstance(arg, ast.Constant) and isinstance(arg.value, str)]
         if kind in {"Counter", "Gauge", "Histogram"} and strings and strings[0].startswith("anvilmq_"):
+            if not isinstance(node.args[1], ast.Constant):
+                raise ValueError(f"the description of {strings[0]} must be a string literal")
             name, text, *labels = strings
             yield Metric(name, kind.lower(), ", ".join(labels), text)
 

@@ -22,8 +22,10 @@ class NameMetrics:
         self._name_count = 0
         self._attempts = Counter(
             "anvilmq_job_name_attempts_total",
-            "Finished job attempts, by job name and outcome. The first 100 names of each queue are labelled, up to"
-            " 1,000 in total, and others share `_other`. A durable step's failure counts only if it ends the attempt.",
+            "Finished job attempts, by job name and outcome. The outcomes `failed`, `timed_out` and `stalled`"
+            " are failures. The others are `completed`, `released`, `awaits_children`, `cancelled` and `suspended`."
+            " The first 100 names of each queue are labelled, up to 1,000 in total, and others share `_other`."
+            " A durable step's failure counts only if it ends the attempt.",
             "queue",
             "name",
             "outcome",

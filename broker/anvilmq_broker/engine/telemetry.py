@@ -63,7 +63,12 @@ class Telemetry:
         self._finished = Counter(
             "anvilmq_jobs_finished_total", "Jobs that reached a terminal state.", "queue", "state", "reason"
         )
-        self._attempts = Counter("anvilmq_attempts_total", "Finished job attempts, by outcome.", "queue", "outcome")
+        self._attempts = Counter(
+            "anvilmq_attempts_total",
+            "Finished job attempts, by outcome. The outcomes are those of `anvilmq_job_name_attempts_total`.",
+            "queue",
+            "outcome",
+        )
         self._wait = Histogram(
             "anvilmq_job_wait_seconds",
             "Time from when a job was added or became due until its attempt started.",

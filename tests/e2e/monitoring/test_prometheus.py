@@ -20,6 +20,7 @@ from anvilmq_operator.render import names
 from anvilmq_operator.telemetry import Telemetry
 from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
 from tests.e2e.cli.commands import Commands
+from tests.e2e.docs import snippets
 from tests.e2e.kubernetes.waiting import wait_until
 from tests.support import prometheus
 from tests.support.broker_process import BrokerProcess
@@ -114,6 +115,35 @@ def test_every_alert_passes_promtool_tests(tmp_path):
     rules = write_rules(tmp_path, render(*ENABLED))
     cases = Path(shutil.copy(Path(__file__).with_name("alert_cases.yaml"), tmp_path))
     assert set(re.findall(r"AnvilMQ\w+", rules.read_text())) == set(re.findall(r"AnvilMQ\w+", cases.read_text()))
+    assert "SUCCESS" in run(prometheus.find_binary("promtool"), "test", "rules", cases)
+
+
+def test_query_in_the_guide_ranks_job_names_by_failed_attempts(tmp_path):
+    (block,) = [block for block in snippets.read("docs/howto/monitoring.md") if block.language == "promql"]
+    attempts_per_hour = [
+        ("charge", "failed", 3),
+        ("charge", "timed_out", 2),
+        ("charge", "completed", 50),
+        ("refund", "stalled", 1),
+        ("welcome", "failed", 0),
+        ("welcome", "released", 9),
+    ]
+    series = [
+        {
+            "series": f'anvilmq_job_name_attempts_total{{queue="shop", name="{name}", outcome="{outcome}"}}',
+            "values": f"0+{count}x30",
+        }
+        for name, outcome, count in attempts_per_hour
+    ]
+    expected = [
+        {"labels": '{queue="shop", name="charge"}', "value": 120},
+        {"labels": '{queue="shop", name="refund"}', "value": 24},
+    ]
+    # Prometheus extrapolates increases, which can leave a rounding error.
+    check = {"expr": f"round({block.text})", "eval_time": "30h", "exp_samples": expected}
+    case = {"interval": "1h", "input_series": series, "promql_expr_test": [check]}
+    cases = tmp_path / "cases.yaml"
+    cases.write_text(yaml.safe_dump({"evaluation_interval": "1h", "tests": [case]}))
     assert "SUCCESS" in run(prometheus.find_binary("promtool"), "test", "rules", cases)
 
 

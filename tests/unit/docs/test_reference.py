@@ -9,6 +9,7 @@ from typing import Final
 
 import anvilmq
 from anvilmq_broker.domain import errors
+from anvilmq_broker.domain.state import AttemptOutcome
 from anvilmq_operator.telemetry import Telemetry
 from tools import broker_reference, local_reference, manifest_schemas, resource_reference, sdk_reference
 
@@ -99,6 +100,12 @@ def test_documented_metrics_exist() -> None:
         )
     }
     assert named <= known
+
+
+def test_metrics_page_lists_every_outcome_of_an_attempt():
+    (description,) = [row[3] for row in rows("metrics.md") if row[0] == "`anvilmq_job_name_attempts_total`"]
+    missing = [outcome for outcome in AttemptOutcome if f"`{outcome.name.lower()}`" not in description]
+    assert missing == []
 
 
 def test_metrics_page_lists_the_operators_registered_metrics():
