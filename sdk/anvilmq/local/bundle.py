@@ -60,8 +60,7 @@ class Bundle:
         """Add the documents of a file. Raises ManifestError."""
         for position, document in enumerate(parsing.parse(data, source), start=1):
             if not isinstance(document, dict) or not isinstance(document.get("kind"), str):
-                remedy = "write a Kubernetes manifest, with apiVersion, kind, metadata and spec"
-                raise ManifestError(f"{source}: document {position}: kind: is required; {remedy}")
+                raise ManifestError(f"{source}: document {position}: kind: is required; {_kind_remedy(document)}")
             if not _is_used(document):
                 self.skipped[document["kind"]] += 1
                 continue
@@ -115,6 +114,21 @@ def files_in(path: Path) -> Iterator[Path]:
     if not files:
         raise ManifestError(f"{path}: has no YAML or JSON files; name the directory that holds them")
     yield from files
+
+
+def _kind_remedy(document: Any) -> str:
+    """Say how to make a manifest of a document that has no kind, such as a bare spec that `apply` accepts."""
+    fields = document if isinstance(document, dict) else {}
+    if "steps" in fields or "nodes" in fields:
+        kind = FLOW_TEMPLATE
+    elif "jobTemplate" in fields or "flow" in fields:
+        kind = JOB_SCHEDULER
+    else:
+        return "write a Kubernetes manifest, with apiVersion, kind, metadata and spec"
+    return (
+        f"add `apiVersion: {resources.API_VERSION}` and `kind: {kind}`, "
+        "move name under metadata, and move the other fields under spec"
+    )
 
 
 def _is_used(document: Mapping[str, Any]) -> bool:

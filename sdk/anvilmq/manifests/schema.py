@@ -22,6 +22,7 @@ _TYPES: Final[Mapping[str, tuple[type | tuple[type, ...], str]]] = {
     "number": ((int, float), "a number"),
     "quantity": ((str, int, float), "a quantity, such as 500m or 1Gi"),
 }
+_MAX_QUOTED_PAYLOAD: Final = 200
 QUANTITY: Final = re.compile(r"(?a)\+?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,2}|[numkMGTPE]|[KMGTPE]i)?")
 
 Schema = Mapping[str, Any]
@@ -116,6 +117,8 @@ def _check_object(fields: dict[str, Any], schema: Schema, path: str) -> dict[str
         field_schema = known.get(name, schema.get("additionalProperties"))
         if field_schema is None:
             raise ManifestError(f"{path}.{name}: unknown field; {_suggestion(name, list(known))}")
+        if name == "data" and "dataJSON" in known:
+            _check_payload(value, f"{path}.data")
         # Null is a real value in free-form fields such as `data`.
         if value is not None or not field_schema:
             checked[name] = _check(value, field_schema, f"{path}.{name}")
@@ -123,6 +126,16 @@ def _check_object(fields: dict[str, Any], schema: Schema, path: str) -> dict[str
         if name not in checked:
             raise ManifestError(f"{path}.{name}: is required; add it")
     return checked
+
+
+def _check_payload(value: Any, path: str) -> None:
+    if value is None or isinstance(value, dict):
+        return
+    remedy = "write any other payload as JSON text in dataJSON"
+    if isinstance(value, str) and len(value) <= _MAX_QUOTED_PAYLOAD:
+        escaped = json.dumps(value).replace("'", "''")
+        remedy += f", as in dataJSON: '{escaped}'"
+    raise ManifestError(f"{path}: must be a mapping; {remedy}")
 
 
 def _suggestion(name: str, known: list[str]) -> str:

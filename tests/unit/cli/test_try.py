@@ -5,6 +5,7 @@ import json
 
 import pytest
 import structlog
+import yaml
 
 from anvilmq_cli import main
 from anvilmq_cli.context import Environment
@@ -123,6 +124,9 @@ LOOP = [
 ]
 SECRET_HEADER = "apiVersion: v1\nkind: Secret\nmetadata: {name: database}\n"
 BAD_INPUT = [
+    ("metadata: {name: a}\nspec: {}", (), "kind: is required; write a Kubernetes manifest, with apiVersion"),
+    ("name: a\nschedule: '@daily'\njobTemplate: {}", (), "and `kind: JobScheduler`, move name under metadata"),
+    (pod(job={"data": [1]}), (), "job.data: must be a mapping; write any other payload as JSON text in dataJSON\n"),
     (SECRET_HEADER + f"stringData: {{pin: !!int {PASSWORD}}}", (), "invalid YAML at line 4, column 19"),
     (SECRET_HEADER + f"stringData: {{p: !!bool {PASSWORD}}}", (), "invalid YAML at line 4, column 17"),
     (SECRET_HEADER + f"stringData: {{p: a,{PASSWORD},{PASSWORD}}}", (), "line 4: duplicate key in column"),
@@ -185,6 +189,29 @@ def test_bad_input_gets_one_error(run, manifests, arguments, message):
     assert (code, out) == (2, "")
     assert len(err.splitlines()) == 1, err
     assert message in err
+
+
+def test_remedies_turn_a_bare_spec_into_a_manifest_that_runs(run):
+    (bare,) = (block.text for block in snippets.read("docs/howto/graphs.md") if block.title == "sales.yaml")
+    _, _, err = run(bare)
+    assert "add `apiVersion: anvilmq.io/v1alpha1` and `kind: FlowTemplate`, move name under metadata" in err
+    assert "and move the other fields under spec" in err
+
+    spec = yaml.safe_load(bare)
+    manifest = resource("FlowTemplate", spec.pop("name"), **spec)
+    for job in (item["job"] for item in spec["steps"] if "data" in item.get("job", {})):
+        _, _, err = run([manifest])
+        del job["data"]
+        job.update(yaml.safe_load(err.partition(", as in ")[2]))
+
+    stubs = ("--stub", 'list=["a.csv"]', "--stub", 'check={"rows": 3, "suspicious": false}')
+    code, _, err = run([manifest], "-p", "day=2030-01-31", *ALL, *stubs, "--approve", "approve")
+    assert code == 0, err
+
+
+def test_suggested_data_json_preserves_quotes_and_control_characters(run):
+    _, _, err = run(pod(job={"data": 'it\'s "a"\x1b'}))
+    assert err.endswith(""", as in dataJSON: '"it''s \\"a\\"\\u001b"'\n""")
 
 
 def test_wildcard_stands_for_the_index_of_an_item(run):
