@@ -17,7 +17,7 @@ Manifest = dict[str, Any]
 MAX_OVERLAPPING_RUNS: Final = 10
 """Each CronJob's share of its pool's concurrency. Its queue enforces the share, so that it cannot delay the others."""
 
-COMMON_DIFFERENCES: Final = {
+_COMMON_DIFFERENCES: Final = {
     "spec.suspend": "when you resume a scheduler, it does not start a run that it missed while it was suspended",
     "spec.timeZone": (
         "if daylight saving time skips the scheduled time, the run starts when the clocks have changed. "
@@ -40,7 +40,7 @@ COMMON_DIFFERENCES: Final = {
     ),
     "status": "kube-state-metrics has no kube_cronjob_* series for a JobScheduler, so alerts on them stop firing",
 }
-"""The differences that apply to every import, by the CronJob's field."""
+"""The differences that are reported once per import, by the CronJob's field."""
 
 _JOB: Final = "spec.jobTemplate.spec"
 _MAX_SECONDS: Final = 315_360_000
@@ -281,6 +281,17 @@ class Conversion:
             if requirement.container_name and len(self._pod.containers) + len(self._pod.init_containers) > 1:
                 self._warn(f"{field}.onExitCodes.containerName", "the rule now applies to every container")
         return sorted(permanent)
+
+
+def common_differences(conversions: list[Conversion]) -> dict[str, str]:
+    """Return the differences to report once for all of these CronJobs, by field."""
+    if not conversions:
+        return {}
+    differences = dict(_COMMON_DIFFERENCES)
+    policies = {conversion.scheduler["spec"]["concurrencyPolicy"] for conversion in conversions}
+    if "Allow" not in policies:
+        del differences["spec.concurrencyPolicy"]
+    return differences
 
 
 def manifest(kind: str, name: str, namespace: str, spec: Manifest) -> Manifest:

@@ -12,12 +12,12 @@ from anvilmq.tooling import yaml_text
 from anvilmq_cli import exits
 from anvilmq_cli.cronjobs import cronjob_files
 from anvilmq_cli.cronjobs.conversion import (
-    COMMON_DIFFERENCES,
     MAX_OVERLAPPING_RUNS,
     Conversion,
     Manifest,
     Options,
     Unsupported,
+    common_differences,
     manifest,
 )
 from anvilmq_cli.input import files
@@ -63,7 +63,7 @@ def run(terminal: Terminal, paths: list[str], options: Options) -> int:
     conversions.sort(key=lambda conversion: (conversion.namespace, conversion.name))
     resources = _pooled(conversions, options.pool) if options.pool else (item.scheduler for item in conversions)
     terminal.write(yaml_text.dump_manifests(resources, allow_unicode=is_unicode))
-    for field, difference in COMMON_DIFFERENCES.items() if conversions else ():
+    for field, difference in common_differences(conversions).items():
         terminal.note(f"unlike a CronJob: {field}: {difference}")
     if options.pool:
         terminal.note(

@@ -131,6 +131,19 @@ def test_guide_lists_exactly_the_differences_that_the_importer_reports(shell):
     assert set(listed) == {path.rpartition(".")[2] for path in paths}
 
 
+@pytest.mark.parametrize(
+    ("policies", "is_noted"), [(["Forbid", "Replace"], False), (["Forbid", "Allow"], True), ([None], True)]
+)
+def test_difference_of_allow_is_noted_only_if_a_cronjob_uses_it(shell, policies, is_noted):
+    documents = []
+    for index, policy in enumerate(policies):
+        fields = {"concurrencyPolicy": policy} if policy else {}
+        documents.append(cronjob(metadata={"name": f"report-{index}"}, **fields))
+    result = shell.run("import cronjobs", stdin=json.dumps(documents))
+    assert result.code == 0
+    assert ("with Allow" in result.err) == is_noted
+
+
 def test_repeated_key_gets_a_warning_and_its_last_value_applies(shell):
     text = yaml.safe_dump(cronjob()).replace("  schedule:", "  schedule: '@daily'\n  schedule:")
     result = shell.run("import cronjobs -q", stdin=text)
