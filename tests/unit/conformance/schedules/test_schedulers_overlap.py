@@ -123,6 +123,15 @@ def test_forbid_considers_every_unfinished_run(schedules: Schedules, store: Stor
 
 
 @rule("6.6")
+@pytest.mark.parametrize("concurrency", [Concurrency.ALLOW, FORBID, REPLACE, Concurrency.COALESCE])
+def test_manual_run_starts_beside_an_unfinished_run(schedules: Schedules, concurrency: Concurrency) -> None:
+    schedules.define(concurrency_policy=concurrency)
+    schedules.after(SECOND)
+    schedules.trigger()
+    assert states(schedules) == [State.WAITING, State.WAITING]
+
+
+@rule("6.6")
 def test_manual_runs_count_for_forbid_and_replace(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define("forbids", concurrency_policy=FORBID)
     schedules.define("replaces", concurrency_policy=REPLACE)
