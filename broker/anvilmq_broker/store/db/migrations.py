@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 import re
+from collections.abc import Sequence
 from importlib import resources
 from typing import Final
 
@@ -34,7 +36,8 @@ class Step(msgspec.Struct, frozen=True):
     statements: tuple[str, ...]
 
 
-def load(dialect: str) -> list[Step]:
+@functools.cache
+def load(dialect: str) -> tuple[Step, ...]:
     """Return the migrations for "sqlite" or "postgres" in order."""
     directory = resources.files("anvilmq_broker.store.db") / dialect / "migrations"
     steps = [
@@ -45,7 +48,7 @@ def load(dialect: str) -> list[Step]:
     steps.sort(key=lambda step: step.version)
     if [step.version for step in steps] != list(range(1, len(steps) + 1)):
         raise ValueError("migrations must be numbered consecutively from 1")
-    return steps
+    return tuple(steps)
 
 
 def _statements(version: int, text: str) -> tuple[str, ...]:
@@ -67,7 +70,7 @@ def table_names(dialect: str) -> list[str]:
     return [name for step in load(dialect) for sql in step.statements for name in _CREATE_TABLE.findall(sql)]
 
 
-def migrate(db: Database, steps: list[Step]) -> int:
+def migrate(db: Database, steps: Sequence[Step]) -> int:
     """Apply the pending migrations and return the resulting schema version."""
     current, latest = db.schema_version(), steps[-1].version
     check_version(current, latest)
