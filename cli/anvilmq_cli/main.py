@@ -33,7 +33,7 @@ from anvilmq_cli.overview import Overview
 from anvilmq_cli.queues import commands as queues
 from anvilmq_cli.queues import groups
 from anvilmq_cli.queues import removal as queue_removal
-from anvilmq_cli.registration import HELP_OPTION, register, shared_options, with_signature
+from anvilmq_cli.registration import HELP_OPTION, Command, register, shared_options, with_signature
 from anvilmq_cli.schedules import backfill
 from anvilmq_cli.schedules import commands as schedules
 from anvilmq_cli.workers import celery_worker, outbox, runners
@@ -43,6 +43,9 @@ if TYPE_CHECKING:
     from anvilmq.tooling.connection import Clock
 
 _HELP: Final = "Manage jobs, queues, workers, flows and schedules in AnvilMQ, a job broker for Kubernetes."
+
+_COMMON_LEADING_OPTIONS: Final = frozenset({"--url", "--token-file", "-n", "--namespace", "--context", "--kubeconfig"})
+"""Options with a value that often precede the command, as in `kubectl anvilmq -n shop job list`."""
 
 # The base class of usage errors has a different name in each range of Typer versions.
 _UsageError: Final[type[Exception]] = [base for base in typer.BadParameter.__mro__ if hasattr(base, "format_message")][
@@ -65,7 +68,7 @@ def reduce_garbage_collection(arguments: Sequence[str]) -> None:
 
 def run(arguments: Sequence[str], environment: Environment, command: Any = None, program: str = "anvilmq") -> int:
     """Run a command line and return its exit code. With no arguments, print the help."""
-    command = command or _root_command(selected_group(arguments))
+    command = command or _root_command(selected_command(arguments))
     try:
         code = command.main(list(arguments) or ["--help"], prog_name=program, standalone_mode=False, obj=environment)
         environment.terminal.flush()
@@ -81,9 +84,18 @@ def run(arguments: Sequence[str], environment: Environment, command: Any = None,
     return code if isinstance(code, int) else exits.SUCCESS
 
 
-def selected_group(arguments: Sequence[str]) -> str | None:
-    """Return the group of commands that a command line starts with, if any."""
-    return next((name for name in arguments[:1] if name in _GROUPS), None)
+def selected_command(arguments: Sequence[str]) -> str | None:
+    """Return the top-level command or group that a command line runs, or None if only the full parser can tell."""
+    words = iter(arguments)
+    for word in words:
+        if word in _COMMANDS or word in _GROUPS:
+            return word
+        name, has_value, _ = word.partition("=")
+        if name not in _COMMON_LEADING_OPTIONS:
+            return None
+        if not has_value:
+            next(words, None)
+    return None
 
 
 @cache
@@ -92,20 +104,18 @@ def _root_command(only: str | None) -> Any:
 
 
 def build_app(only: str | None = None, *, is_plugin: bool = False) -> typer.Typer:
-    """Build the command tree. Building `only` one group shortens the startup."""
+    """Build the command tree. Building `only` one top-level command or group shortens the startup."""
     app = _group(_HELP, *_root_parameters())
     app.info.cls = Overview
-    if not is_plugin:  # A kubectl command must not appear to run in the cluster when it does not.
-        register(app, "try", try_command.try_manifests, connects=False)
-    register(app, "dev", dev.dev, prints_data=False, connects=False)
-    register(app, "dashboard", dashboard.dashboard, prints_data=False)
-    register(app, "add", add.add)
-    register(app, "load", load.load)
-    register(app, "events", events.events)
-    register(app, "doctor", doctor.doctor)
-    register(app, "version", version.version)
-    for name in [only] if only else _GROUPS:
-        app.add_typer(_GROUPS[name](), name=name)
+    for name, (command, options) in _COMMANDS.items():
+        # A kubectl command must not appear to run in the cluster when it does not.
+        if is_plugin and name == "try":
+            continue
+        if only in (None, name):
+            register(app, name, command, **options)
+    for name, build_group in _GROUPS.items():
+        if only in (None, name):
+            app.add_typer(build_group(), name=name)
     return app
 
 
@@ -255,6 +265,18 @@ def _admin() -> typer.Typer:
     register(group, "maintenance", storage.maintenance, prints_data=False)
     return group
 
+
+_COMMANDS: Final[dict[str, tuple[Command, dict[str, bool]]]] = {
+    "try": (try_command.try_manifests, {"connects": False}),
+    "dev": (dev.dev, {"prints_data": False, "connects": False}),
+    "dashboard": (dashboard.dashboard, {"prints_data": False}),
+    "add": (add.add, {}),
+    "load": (load.load, {}),
+    "events": (events.events, {}),
+    "doctor": (doctor.doctor, {}),
+    "version": (version.version, {}),
+}
+"""Each top-level command, with its options for `register`."""
 
 _GROUPS: Final = {
     "job": _jobs,

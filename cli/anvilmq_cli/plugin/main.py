@@ -14,7 +14,7 @@ import typer
 from anvilmq_cli.connections import Connection, open_admin
 from anvilmq_cli.context import Cli, Environment
 from anvilmq_cli.input.options import option
-from anvilmq_cli.main import build_app, reduce_garbage_collection, run, selected_group, system_clock
+from anvilmq_cli.main import build_app, reduce_garbage_collection, run, selected_command, system_clock
 from anvilmq_cli.output.terminal import Terminal
 from anvilmq_cli.plugin.flow_runs import find_flow
 from anvilmq_cli.plugin.kubectl import Kubectl
@@ -56,7 +56,7 @@ def main() -> NoReturn:
             partial(find_flow, kubectl),
             partial(broker_outage, kubectl),
         )
-        command = build_command(kubectl, selected_group(sys.argv[1:]))
+        command = build_command(kubectl, selected_command(sys.argv[1:]))
         sys.exit(run(sys.argv[1:], environment, command, "kubectl anvilmq"))
 
 

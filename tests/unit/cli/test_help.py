@@ -7,7 +7,7 @@ import sys
 import pytest
 import typer
 
-from anvilmq_cli.main import build_app
+from anvilmq_cli.main import build_app, selected_command
 from tools.cli_reference import commands, is_argument
 
 SHARED = {"--url", "--token-file", "--ca-file", "--client-cert-file", "--client-key-file", "--timeout", "--quiet"}
@@ -135,6 +135,23 @@ def test_invalid_value_error_names_the_option_and_constraint(shell, words, messa
     assert result.code == 2
     assert words[-2] in result.err
     assert message in result.err
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("flow add", "flow"),
+        ("add mail send", "add"),
+        ("--context=prod -n queue job list", "job"),
+        ("--url add version", "version"),
+        ("--help job", None),
+        ("-ojson flow add", None),
+        ("jbo add", None),
+        ("--url", None),
+    ],
+)
+def test_only_the_command_that_runs_is_built(line, expected):
+    assert selected_command(line.split()) == expected
 
 
 def test_version_option_does_not_connect(shell):
