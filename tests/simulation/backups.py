@@ -11,6 +11,7 @@ from anvilmq_broker.backup.verify import verify
 from anvilmq_broker.store.db.libsql import volume
 from anvilmq_broker.store.db.libsql.database import FileDatabase
 from anvilmq_broker.store.db.sqlite.memory import MemoryDatabase
+from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from anvilmq_broker.store.db.sqlite.tables import SqliteTables
 from tests.support.rng import SeededRandom
 
@@ -28,7 +29,9 @@ def check_backup(world, *, with_salvage):
         backups, data_dir = str(Path(directory, "backups")), getattr(database, "data_dir", Path(directory, "data"))
         if isinstance(database, MemoryDatabase):
             (data_dir / volume.DATABASE).parent.mkdir(parents=True)
-            database.connection.execute("VACUUM INTO ?", (str(data_dir / volume.DATABASE),))
+            # VACUUM INTO would discard the compiled statements, which the next seed reuses.
+            with closing(StdlibConnection(data_dir / volume.DATABASE)) as file:
+                database.connection.copy_to(file)
         create_backup(data_dir, backups, now_ms=world.clock.wall_ms())
         verified = verify(backups)
         if with_salvage and isinstance(database, MemoryDatabase):

@@ -3,8 +3,6 @@
 import asyncio
 import re
 import shlex
-from contextlib import contextmanager
-from functools import cache
 
 from anvilmq.tooling import job_reasons
 from anvilmq_broker.domain import ids
@@ -13,7 +11,6 @@ from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.graphs import DEFAULT_CLEANUP_TIMEOUT_MS
 from anvilmq_broker.domain.queues.retention import HISTORY_MS
 from anvilmq_broker.domain.state import State, WaitReason
-from anvilmq_broker.store.db.sqlite.memory import MemoryDatabase
 from anvilmq_broker.store.schema import GRAPH_SHIFT
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_proto.v1.event_service_pb2 import WatchEventsRequest
@@ -37,7 +34,7 @@ JOB_TABLES = """jobs job_bodies job_progress job_logs attempts results checkpoin
 
 async def run(seed, database="memory", calls=None):
     """Raise AssertionError if the seed meets a fault. Every call is appended to `calls`."""
-    with _recycled_memory() if database == "memory" else databases.temporary(database) as create_database:
+    with databases.temporary(database) as create_database:
         rng = SeededRandom()
         world = World(lambda: SqlStore(create_database(), rng=rng))
         world.history = [] if calls is None else calls
@@ -50,26 +47,6 @@ async def run(seed, database="memory", calls=None):
                 await finish(world)
         finally:
             await world.engine.stop()
-
-
-@contextmanager
-def _recycled_memory():
-    """Share one database between seeds, because compiling its statements again is a large part of a seed's cost."""
-    database, tables = _memory()
-    database.begin()
-    for table in tables:
-        database.execute(f"DELETE FROM {table}")
-    database.execute("UPDATE engine SET now_ms = 0, next_number = 1, next_front = -1, next_event = 1")
-    database.commit(0)
-    yield lambda: database
-
-
-@cache
-def _memory():
-    database = MemoryDatabase()
-    database.open()
-    tables = database.execute("SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY name = 'queues'")
-    return database, [name for (name,) in tables if not database.execute(f"SELECT 1 FROM {name}")]
 
 
 class Workload:

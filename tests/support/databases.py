@@ -10,8 +10,8 @@ from pathlib import Path
 from anvilmq_broker.store.db.libsql import drivers, volume
 from anvilmq_broker.store.db.libsql.database import FileDatabase
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.db.sqlite.memory import MemoryDatabase
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
+from tests.support import recycled_memory
 
 SELECTED = os.environ.get("ANVILMQ_TEST_DATABASES", "memory,libsql").split(",")
 """The databases that the conformance suite runs on: any of memory, libsql, sqlite3 and postgres."""
@@ -21,8 +21,8 @@ SELECTED = os.environ.get("ANVILMQ_TEST_DATABASES", "memory,libsql").split(",")
 def temporary(kind: str) -> Iterator[Callable[[], Database]]:
     """Yield a factory whose databases all share the same data, as successive brokers would."""
     if kind == "memory":
-        database = MemoryDatabase()
-        yield lambda: database
+        with recycled_memory.database() as database:
+            yield lambda: database
     elif kind == "postgres":
         from anvilmq_broker.store.db.postgres.database import PostgresDatabase
         from tests.support import postgres

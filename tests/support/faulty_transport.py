@@ -9,8 +9,10 @@ import asyncio
 import copy
 import random
 from collections import defaultdict, deque
-from contextlib import aclosing
+from contextlib import ExitStack, aclosing
+from functools import partial
 from typing import NamedTuple
+from unittest import mock
 
 from google.protobuf.message import Message
 
@@ -20,6 +22,8 @@ from anvilmq._transport.clock import ManualClock
 from anvilmq._transport.loopback import Loopback
 from anvilmq.admin import Admin
 from anvilmq_broker.app import inproc
+from anvilmq_broker.store.store import SqlStore
+from tests.support import recycled_memory
 
 DROP_REQUEST = errors.Unavailable("connection lost")
 
@@ -82,7 +86,10 @@ class FaultyTransport:
         self.release()
 
     async def __aenter__(self):
-        self.broker, self.engine = inproc.in_memory(self._engine_clock, self.clock, draw=random.Random(0).randbytes)
+        self._cleanup = ExitStack()
+        database = self._cleanup.enter_context(recycled_memory.database())
+        with mock.patch.object(inproc, "MemoryStore", partial(SqlStore, database)):
+            self.broker, self.engine = inproc.in_memory(self._engine_clock, self.clock, draw=random.Random(0).randbytes)
         await self.broker.start()
         self._loopback = Loopback(self.broker)
         self.admin = Admin(self._loopback, timeout_s=60)
@@ -90,6 +97,7 @@ class FaultyTransport:
 
     async def __aexit__(self, *exc_info):
         await self.broker.stop()
+        self._cleanup.close()
 
     def inject(self, name, *faults):
         """Apply one fault to each of the next requests of an RPC, such as "GetJob".
