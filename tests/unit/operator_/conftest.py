@@ -1,11 +1,13 @@
 """Fixtures for the operator tests."""
 
+import functools
 from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
+from anvilmq_common import tokens_file
 from tests.unit.operator_.harness import OperatorHarness, running
 
 
@@ -13,6 +15,12 @@ from tests.unit.operator_.harness import OperatorHarness, running
 def _skip_unused_tracebacks(monkeypatch):
     """The Kubernetes client formats a traceback for every 404, which takes a fifth of these tests' time."""
     monkeypatch.setattr("kubernetes.dynamic.exceptions.traceback", SimpleNamespace(format_tb=lambda _: []))
+
+
+@pytest.fixture(autouse=True)
+def _parse_each_tokens_file_once(monkeypatch):
+    """Every reconciliation of a Broker reads its tokens, and the YAML parser is slow."""
+    monkeypatch.setattr(tokens_file, "_load", functools.cache(tokens_file._load))
 
 
 @pytest.fixture

@@ -192,13 +192,18 @@ class FakeApi:
         self._change.set()
 
     async def respond(self, request: BaseRequest) -> Response:
+        """Serve an HTTP request."""
+        return self.handle(request.method, request.path, request.query, request.headers, await request.text())
+
+    def handle(
+        self, method: str, path: str, query: Mapping[str, str], headers: Mapping[str, str], text: str
+    ) -> Response:
         """Record a request and return its response."""
-        call, namespace = _parse(request.path, request.method)
-        text = await request.text() or "null"
-        body = yaml.safe_load(text) if "\\U" in text else json.loads(text)  # The YAML parser is slow.
+        call, namespace = _parse(path, method)
+        body = yaml.safe_load(text) if "\\U" in text else json.loads(text or "null")  # The YAML parser is slow.
         self.calls.append(call)
         self.bodies.append(body)
-        self.authorizations.append(request.headers.get("Authorization"))
+        self.authorizations.append(headers.get("Authorization"))
         for fault in self._faults:
             if fault.match(call):
                 self._faults.remove(fault)
@@ -210,8 +215,8 @@ class FakeApi:
         if call.kind and call.kind not in self.served:
             return _status(404, "the server could not find the requested resource")
         if not call.kind:
-            return json_response(self._discover(request.path))
-        return self._serve(call, namespace, body, request.query)
+            return json_response(self._discover(path))
+        return self._serve(call, namespace, body, query)
 
     def _changed(self, body: Object) -> None:
         body["metadata"]["resourceVersion"] = str(next(self._numbers))

@@ -17,7 +17,7 @@ from anvilmq_broker.app.inproc import Inproc
 from anvilmq_broker.clock import SystemClock
 from anvilmq_broker.engine.inproc import InprocEngine
 from anvilmq_broker.engine.random_source import SystemRandomSource
-from anvilmq_broker.store.memory import MemoryStore
+from anvilmq_broker.store.store import SqlStore
 from anvilmq_operator import model
 from anvilmq_operator.clients import observe
 from anvilmq_operator.clients.kube import Kube
@@ -28,7 +28,9 @@ from anvilmq_operator.reasons import TABLE, Condition, Status
 from anvilmq_operator.settings import Access, Settings
 from anvilmq_operator.telemetry import Telemetry
 from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2
+from tests.support import recycled_memory
 from tests.support.clock import FakeClock
+from tests.unit.operator_ import direct_requests
 from tests.unit.operator_.fake_api import FakeApi, Object, serving
 
 MANAGER = "anvilmq-system/anvilmq"
@@ -231,18 +233,18 @@ class OperatorHarness:
 
 @asynccontextmanager
 async def running(
-    directory: Path, *, namespaces: tuple[str, ...] = (), **defaults: Any
+    directory: Path, *, namespaces: tuple[str, ...] = (), over_http: bool = False, **defaults: Any
 ) -> AsyncIterator[OperatorHarness]:
-    """Start an operator, a broker and a fake API server."""
+    """Start an operator, a broker and a fake API server. Only with `over_http` do requests use a socket and threads."""
     (directory / "token").write_text("operator-token")
     clock, telemetry = OperatorClock(), Telemetry()
-    broker = Inproc(InprocEngine(MemoryStore(rng=SystemRandomSource()), SystemClock()), namespace=NAMESPACE)
-    await broker.start()
-    link = BrokerLink(Loopback(broker))
-    async with serving() as api:
+    async with _running_broker() as broker, serving() as api:
+        link = BrokerLink(Loopback(broker))
         api.put("Namespace", {"metadata": {"name": NAMESPACE}})
         settings = _settings(api.url, directory, namespaces, defaults)
         kube = Kube(settings.access, telemetry)
+        if not over_http:
+            direct_requests.connect(kube, api)
 
         async def load(namespace: str) -> Endpoint | None:
             return await observe.endpoint(kube, namespace, "broker.test:50051")
@@ -257,6 +259,17 @@ async def running(
             await kube.close()
             # Python aborts if the recursion limit is restored while a thread is still decoding a deep object.
             await asyncio.to_thread(kube._executor.shutdown)
+
+
+@asynccontextmanager
+async def _running_broker() -> AsyncIterator[Inproc]:
+    with recycled_memory.database() as database:
+        store = SqlStore(database, rng=SystemRandomSource())
+        broker = Inproc(InprocEngine(store, SystemClock()), namespace=NAMESPACE)
+        await broker.start()
+        try:
+            yield broker
+        finally:
             await broker.stop()
 
 

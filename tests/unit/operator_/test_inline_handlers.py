@@ -203,8 +203,10 @@ async def test_deleting_a_resource_cancels_its_runs_and_the_last_one_removes_the
     harness.api.drop(SCHEDULER, "b")  # The operator misses this deletion.
     await harness.reconciler.resync.audit()
     await harness.settle()
-    await harness.reconciler.resync.sync_namespace(NAMESPACE)
-    await harness.settle()
+    # The pool stays until a resync has removed the broker's copy of the scheduler.
+    for _ in range(2):
+        await harness.reconciler.resync.sync_namespace(NAMESPACE)
+        await harness.settle()
     assert not harness.api.has(POOL, MANAGED_POOL)
 
 

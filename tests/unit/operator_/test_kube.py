@@ -3,7 +3,13 @@
 import pytest
 
 from anvilmq_operator import model
-from tests.unit.operator_.harness import NAMESPACE
+from tests.unit.operator_.harness import NAMESPACE, running
+
+
+@pytest.fixture
+async def harness(tmp_path):
+    async with running(tmp_path, over_http=True) as harness:
+        yield harness
 
 
 @pytest.mark.parametrize(
