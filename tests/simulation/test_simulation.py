@@ -23,6 +23,11 @@ async def run(seeds, database="memory"):
     return calls
 
 
+def seeds_from(likely_seed):
+    """Return the seeds that must find a planted fault. Starting with one that is known to find it only saves time."""
+    return [*range(likely_seed, 160), *range(likely_seed)]
+
+
 @pytest.mark.timeout(2_400)
 async def test_random_histories_use_every_rpc_and_job_option_without_a_fault():
     calls = await run(range(144))
@@ -55,23 +60,23 @@ def _release_before_jobs_stop(tx):
 
 
 @pytest.mark.parametrize(
-    ("name", "fault", "message"),
+    ("name", "fault", "message", "likely_seed"),
     [
-        ("_grant", _grant_without_counting_holders, "started beside"),
-        ("release", _release_without_granting, "although there is room"),
-        ("release_finished", _release_before_jobs_stop, "started beside"),
+        ("_grant", _grant_without_counting_holders, "started beside", 1),
+        ("release", _release_without_granting, "although there is room", 1),
+        ("release_finished", _release_before_jobs_stop, "started beside", 13),
     ],
 )
-async def test_random_histories_find_a_fault_in_the_slots(monkeypatch, name, fault, message):
+async def test_random_histories_find_a_fault_in_the_slots(monkeypatch, name, fault, message, likely_seed):
     monkeypatch.setattr(slots, name, fault)
     with pytest.raises(AssertionError, match=message):
-        await run(range(160))
+        await run(seeds_from(likely_seed))
 
 
 async def test_random_histories_find_a_called_graph_that_restarts_without_its_slot(monkeypatch):
     monkeypatch.setattr(retry_slots, "_cannot_wait", lambda job: job.level > 1 and not job.graph_flags)
     with pytest.raises(AssertionError, match="without their run's slot"):
-        await run(range(160))
+        await run(seeds_from(15))
 
 
 async def test_random_histories_on_a_persistent_database():
