@@ -26,6 +26,9 @@ GRANTS = {
 }
 """The scopes of each user. A user's token is the name followed by "-token"."""
 
+_TLS_CONTEXT = httpx.create_ssl_context(trust_env=False)
+"""Shared by all clients, because loading the root certificates is slow."""
+
 
 class Site(Shop):
     def __init__(self, admin, settings, url, http, callers):
@@ -53,12 +56,16 @@ def text_of(response):
 
 def http_client(url):
     origin = "/".join(url.split("/")[:3])
-    return httpx.AsyncClient(base_url=origin, headers={"origin": origin}, trust_env=False, timeout=60)
+    return httpx.AsyncClient(
+        base_url=origin, verify=_TLS_CONTEXT, headers={"origin": origin}, trust_env=False, timeout=60
+    )
 
 
 def api_client(url, token=""):
     headers = {"authorization": f"Bearer {token}"} if token else {}
-    return httpx.AsyncClient(base_url=f"{url}api/v1/", headers=headers, trust_env=False, timeout=60)
+    return httpx.AsyncClient(
+        base_url=f"{url}api/v1/", verify=_TLS_CONTEXT, headers=headers, trust_env=False, timeout=60
+    )
 
 
 @asynccontextmanager
