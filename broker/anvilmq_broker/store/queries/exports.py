@@ -10,7 +10,6 @@ from anvilmq_broker.domain import export_rows
 from anvilmq_broker.domain.flows import flow
 from anvilmq_broker.domain.messages.adding import AddedJobs
 from anvilmq_broker.domain.messages.attempts import LogLine
-from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
@@ -18,32 +17,23 @@ from anvilmq_broker.store.queries import event_queries, records
 from anvilmq_broker.store.rows import job_rows, queue_rows, scheduler_rows, template_rows
 from anvilmq_broker.store.rows.bookkeeping import Response
 
-_ALL_LINES = 1_000_000
+_ALL_SCHEDULERS = 1_000_000
 _unpack_response = msgspec.msgpack.Decoder(AddedJobs).decode
 Rows = list[tuple[object, ...]]
 
 
 def export(cache: Cache, db: Database) -> dict[str, Rows]:
     """Return the rows of every table."""
-    jobs: Rows = []
-    attempts: Rows = []
-    logs: Rows = []
-    for number, created in db.run("export_jobs"):
-        job = records.find_stored_job(cache, db, JobRef(number, created))
-        assert job is not None
-        jobs.append(export_rows.job_row(job, records.body_of(db, job)))
-        for *row, token, settle_outcome, settled_state in db.run("export_attempts", number):
-            attempts.append(
-                (number, *msgspec.structs.astuple(job_rows.to_attempt(row)), token, settle_outcome, settled_state)
-            )
-        for line, at_ms, level, attempt, text in db.run("list_log_lines", number, 0, _ALL_LINES):
-            logs.append(export_rows.log_row(number, line, LogLine(at_ms, level, text, attempt)))
+    numbers = [number for (number,) in db.run("export_jobs")]
     responses = {producer_id: Response(*rest) for producer_id, *rest in db.run("export_producers")}
     return {
-        "jobs": jobs,
-        "attempts": attempts,
-        "job_logs": logs,
-        "follow_ups": sorted(records.chains_of(db, [number for number, _ in db.run("export_jobs")]).items()),
+        "jobs": _jobs(cache, db, numbers),
+        "attempts": [_attempt(*row) for row in db.run("export_attempts")],
+        "job_logs": [
+            export_rows.log_row(number, line, LogLine(at_ms, level, text, attempt))
+            for number, line, at_ms, level, attempt, text in db.run("export_log_lines")
+        ],
+        "follow_ups": sorted(records.chains_of(db, numbers).items()),
         "checkpoints": db.run("export_checkpoints"),
         "receipts": sorted(_receipt(cache, *row) for row in db.run("export_receipts")),
         "dedup": db.run("export_reservations"),
@@ -72,13 +62,27 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         "engine": [(cache.now_ms, cache.next_number, cache.next_front, cache.next_event)],
         "schedulers": [
             export_rows.scheduler_row(stored.number, stored.definition)
-            for stored in sorted(map(scheduler_rows.to_stored, db.run("schedulers_after", "", _ALL_LINES)), key=_number)
+            for stored in sorted(
+                map(scheduler_rows.to_stored, db.run("schedulers_after", "", _ALL_SCHEDULERS)), key=_number
+            )
         ],
         "removed_jobs": db.run("export_removed_jobs"),
         "pending_steps": db.run("all_tasks"),
         "ticks": db.run("export_ticks"),
         "triggers": db.run("export_triggers"),
     }
+
+
+def _jobs(cache: Cache, db: Database, numbers: list[int]) -> Rows:
+    jobs = [job_rows.to_job(row, cache.queue_names.__getitem__) for row in db.run_each("get_jobs", numbers)]
+    jobs_by_number = {job.number: job for job in jobs}
+    bodies = records.bodies_of(db, numbers)
+    return [export_rows.job_row(jobs_by_number[number], bodies[number]) for number in numbers]
+
+
+def _attempt(number: int, *rest: Any) -> tuple[object, ...]:
+    *row, token, settle_outcome, settled_state = rest
+    return number, *msgspec.structs.astuple(job_rows.to_attempt(row)), token, settle_outcome, settled_state
 
 
 def _number(stored: scheduler_rows.Stored) -> int:

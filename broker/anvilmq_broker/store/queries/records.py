@@ -19,27 +19,18 @@ from anvilmq_broker.store.rows import job_rows
 
 def find_job(cache: Cache, db: Database, ref: JobRef) -> Job | None:
     """Return the job as clients see it, or None if it does not exist."""
-    job = find_stored_job(cache, db, ref)
-    return job and _as_reported(cache, job)
-
-
-def find_stored_job(cache: Cache, db: Database, ref: JobRef) -> Job | None:
-    """Like `find_job`, but without the effect of the queue's ordering delay."""
     rows = db.run("get_job", ref.number, ref.created_ms)
-    return job_rows.to_job(rows[0], cache.queue_names.__getitem__) if rows else None
+    if not rows:
+        return None
+    return _as_reported(cache, job_rows.to_job(rows[0], cache.queue_names.__getitem__))
 
 
 def _as_reported(cache: Cache, job: Job) -> Job:
     return view.with_ordering_delay(job, cache.queues[job.queue].controls.settings) if job.group_id else job
 
 
-def body_of(db: Database, job: Job) -> view.Body:
-    """Return the job's payload, metadata, result and progress."""
-    return bodies_of(db, [job.number])[job.number]
-
-
 def bodies_of(db: Database, numbers: list[int]) -> dict[int, view.Body]:
-    """Like `body_of`, for several jobs with one statement."""
+    """Return each job's payload, metadata, result and progress."""
     return {row[0]: _to_body(row) for row in db.run_each("get_bodies", numbers)}
 
 

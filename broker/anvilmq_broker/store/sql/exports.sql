@@ -1,14 +1,17 @@
 -- name: export_jobs
 -- Export the ID of every job.
-SELECT id, created_ms FROM jobs ORDER BY id;
+SELECT id FROM jobs ORDER BY id;
 
 -- name: export_attempts
--- Export a job's attempts.
--- params: job_id int
+-- Export all attempts.
 SELECT
-    number, start, worker_id, started_at, ended_at, outcome, error_type, error_message, error_stack, error_details, token,
-    settle_outcome, answer
-FROM attempts WHERE job_id = :job_id ORDER BY start;
+    job_id, number, start, worker_id, started_at, ended_at, outcome, error_type, error_message, error_stack, error_details,
+    token, settle_outcome, answer
+FROM attempts ORDER BY job_id, start;
+
+-- name: export_log_lines
+-- Export the logs of all jobs.
+SELECT job_id, line, at_ms, level, attempt, text FROM job_logs ORDER BY job_id, line;
 
 -- name: export_receipts
 -- Export all receipts.
