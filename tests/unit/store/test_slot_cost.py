@@ -4,6 +4,7 @@ from anvilmq_broker.domain.messages.graphs import RunLimit
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, RetryJob
 from anvilmq_broker.domain.messages.templates import RunTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.store.db import statements
+from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from tests.support import bundles, graphs
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
@@ -12,12 +13,15 @@ from tests.unit.store.step_recorder import StepRecorder
 
 
 def store_with_line(data_dir, waiters):
-    store = StoreDriver(lambda: file_store(data_dir, rng=SeededRandom()), FakeClock())
+    # sqlite3 fills the line faster, because it compiles each statement only once.
+    store = StoreDriver(lambda: file_store(data_dir, rng=SeededRandom(), connect=StdlibConnection), FakeClock())
     nodes = graphs.template_nodes(graphs.step("work"))
     store.send(UpsertTemplate("limited", TemplateSpec(nodes, concurrency=RunLimit("limited"))))
     for start in range(0, waiters + 1, 100):
         store.batch(*[RunTemplate("limited")] * min(100, waiters + 1 - start))
         graphs.run_deferred_work(store)
+    store.store.stop()
+    store = StoreDriver(lambda: file_store(data_dir, rng=SeededRandom()), store.clock)
     assert store.store.waiting_run_counts(20_000) == {"limited": waiters}
     return store
 
