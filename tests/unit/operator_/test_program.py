@@ -17,7 +17,7 @@ from anvilmq_operator.app.probes import LAG_FOR_MS, Lag, Probes
 from anvilmq_operator.app.program import Program
 from anvilmq_operator.settings import Access
 from anvilmq_operator.telemetry import Telemetry
-from tests.unit.operator_.harness import OperatorClock
+from tests.unit.operator_.harness import OperatorClock, running
 from tests.unit.operator_.reading_settings import INPOD, NEEDED, read
 
 INJECTED = re.compile(r"^ANVILMQ_([A-Z0-9_]+_)?(PORT(_.*)?|SERVICE_(HOST|PORT)(_.*)?)$")
@@ -181,9 +181,10 @@ async def test_crashed_background_task_stops_the_operator(tmp_path: Path) -> Non
     await program._shutdown([])
 
 
-async def test_requests_carry_the_current_service_account_token(harness):
-    # kubernetes 35 and older look up the token under a different key, and silently omit the header.
-    await harness.ctx.kube.find("Namespace", "", "shop")
-    harness.ctx.settings.access.token_file.write_text("renewed-token\n")
-    await harness.ctx.kube.create("Broker", {"metadata": {"name": "default", "namespace": "shop"}})
-    assert harness.api.authorizations == ["Bearer operator-token", "Bearer renewed-token"]
+async def test_requests_carry_the_current_service_account_token(tmp_path):
+    async with running(tmp_path, over_http=True) as harness:
+        # kubernetes 35 and older look up the token under a different key, and silently omit the header.
+        await harness.ctx.kube.find("Namespace", "", "shop")
+        harness.ctx.settings.access.token_file.write_text("renewed-token\n")
+        await harness.ctx.kube.create("Broker", {"metadata": {"name": "default", "namespace": "shop"}})
+        assert harness.api.authorizations == ["Bearer operator-token", "Bearer renewed-token"]
