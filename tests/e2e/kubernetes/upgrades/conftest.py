@@ -10,7 +10,7 @@ from tools.cluster import chart, images, lifecycle, settings
 from tools.cluster.commands import run
 
 NOTICE_INTERVAL_S = 5
-"""After several refusals, the operator waits five times as long before it sends a notice again."""
+"""This is short because the operator backs off to five times this interval while a receiver returns errors."""
 
 
 @pytest.fixture
@@ -30,7 +30,7 @@ def released_chart(cluster, checkout):
         run("helm", "uninstall", chart.RELEASE, *HELM_FLAGS)
         cluster("delete", "--filename=crds")
         values = {"brokerDefaults.resources": settings.POD_REQUESTS}
-        if release.HAS_NOTICES:  # Only a namespace that has its own Secret sends any.
+        if release.HAS_NOTICES:  # Only a namespace that has its own Secret sends notices.
             values["notices.allowedHosts"] = [engine.host_address()]
             values["timers.noticeIntervalSeconds"] = NOTICE_INTERVAL_S
         flags = [f"--set-json={name}={json.dumps(value)}" for name, value in values.items()]

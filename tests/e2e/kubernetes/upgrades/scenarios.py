@@ -31,7 +31,7 @@ WAIT_SCRIPT = "until [ -e /tmp/finish ]; do sleep 1; done"
 
 def of_release():
     """Return the scenarios that the release has the features for."""
-    # The notice comes first, so that the operator's pause after a refusal passes while the others finish.
+    # The notice scenario comes first, so that the operator's retry delay elapses while the other scenarios finish.
     scenarios = [pending_notice] if release.HAS_NOTICES else []
     if release.HAS_POOLS:
         scenarios.append(unfinished_work)
