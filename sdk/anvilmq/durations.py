@@ -44,6 +44,7 @@ def parse_s(duration: Duration) -> float:
 
 
 def _parse_text(text: str) -> int:
+    """Convert text such as "1h 30m" to milliseconds. The caller rejects a negative or oversized result."""
     compact = text.replace(" ", "")
     if compact == "0":
         return 0

@@ -227,9 +227,9 @@ class Env:
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
-        self._runs.clear()
+        self._runs.clear()  # The check for runaway jobs must not count earlier runs during the shutdown.
         if self._manifests is not None:
-            await self._run_ready_callbacks()  # A step that is about to start may lack a stub.
+            await self._run_ready_callbacks()  # Let due steps start, so that a missing stub is noticed.
         self._admitting.cancel()
         await asyncio.wait([self._admitting])
         await asyncio.gather(*self._crashes)
@@ -305,7 +305,8 @@ class Env:
         Raises:
             ValueError: No step matches, or several of `function`, `result` and `error` are set.
         """
-        if [function, result, error].count(None) < 2:
+        options_set = 3 - [function, result, error].count(None)
+        if options_set > 1:
             raise ValueError("set only one of function, result and error")
         if not 1 <= exit_code <= 255:
             raise ValueError(f"exit_code must be from 1 to 255, got {exit_code}")
@@ -386,6 +387,7 @@ class Env:
         return round(self._clock.monotonic() * 1_000)
 
     async def _start_manifests(self) -> None:
+        """Apply the manifests to the broker, route their steps to stubs or the app, and start the stubs' worker."""
         if self._manifests is None:
             return
         await self._manifests.apply(Admin(self._loopback))
@@ -395,6 +397,7 @@ class Env:
             self._stub_worker = await self._manifests.start_worker(observer=self)
 
     def _raise_mistake(self) -> None:
+        """Raise the first mistake that the manifests' steps have revealed in the test, such as a missing stub."""
         if self._manifests is not None:
             self._manifests.raise_mistake()
 
@@ -409,6 +412,7 @@ class Env:
             self._worker_app,
             queues=[job.queue for job in self.app.registry],
             concurrency=self._concurrency,
+            # The queues of sync handlers get their own pool, which claims jobs only while the gate is open.
             pools=[Pool(self._gate.queues, self._concurrency)] if self._gate.queues else (),
             prefetch=0,
             observers=[self],
@@ -417,7 +421,10 @@ class Env:
 
     @contextlib.asynccontextmanager
     async def _running_jobs(self) -> AsyncIterator[None]:
-        """Let the worker claim and run the jobs of sync handlers."""
+        """Open the gate for the duration of the block, so that the worker claims and runs the jobs of sync handlers.
+
+        On exit, raise any mistake that the jobs have revealed in the test, such as a missing stub.
+        """
         try:
             with self._io.waiting_for_jobs(), self._gate.opened():
                 yield
@@ -471,7 +478,10 @@ class Env:
                 )
 
     def _progress_marker(self) -> object:
-        """Return a value that changes when the test makes progress, or None while a handler is running."""
+        """Return a value that changes when the clock advances or a handler finishes, to detect a deadlock.
+
+        Return None while a handler is running, unless it is only sleeping in simulated time.
+        """
         for runtime in self._runtimes():
             if not all(map(waits_for_clock, runtime.dispatcher.running())):
                 return None

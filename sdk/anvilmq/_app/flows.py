@@ -304,7 +304,8 @@ class FlowCalls(AppConnection):
         at: date | None,
         time_zone: str,
     ) -> Routine[FlowHandle[Any]]:
-        with enqueuing(self.middleware, "run_template", ()) as (call, _):
+        """Run a template inside the enqueue middleware. The async and the blocking method both drive this generator."""
+        with enqueuing(self.middleware, "run_template", specs=()) as (call, _):
             headers = {**call.headers, **(headers or {})}
             root, existing = yield self.client.run(
                 flow_calls.run_template, name, parameters, run_key, headers, at, time_zone

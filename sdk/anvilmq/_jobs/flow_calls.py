@@ -124,7 +124,9 @@ async def run_template(
     if needed := features.of_message(request):
         await client.require(needed, FLOW_TIMEOUT_S)
     response = await client.call(templates.RunFlowTemplateResponse, request, timeout_s=FLOW_TIMEOUT_S)
-    return await get_job(client, response.flow_id), response.existing and run_key is not None
+    # A generated key can match only a resent copy of this request, so the flow is still new to the caller.
+    already_existed = response.existing and run_key is not None
+    return await get_job(client, response.flow_id), already_existed
 
 
 def put_tree(root: types_pb2.FlowNode, spec: Spec[Any]) -> None:
@@ -275,11 +277,16 @@ async def plan_retry(client: Client, flow_id: str, done: str | Sequence[str], re
 
 
 def _retry_request(flow_id: str, done: str | Sequence[str], result: object) -> pb.RetryFlowRequest:
+    """Build the request to retry a flow.
+
+    `done` names the steps to record as completed. `result` is `...` if it was omitted, because None is a valid result.
+    """
     request = pb.RetryFlowRequest(flow_id=flow_id)
     if done:
         retry_plans.set_done(request, [done] if isinstance(done, str) else done)
     if isinstance(result, bytes | bytearray | memoryview):
         raise TypeError("result: must be a JSON value, got bytes; decode them first")
     if result is not ...:
-        request.done_result_json = _codec.encode(result)[0].decode()
+        encoded, _ = _codec.encode(result)
+        request.done_result_json = encoded.decode()
     return request

@@ -19,7 +19,10 @@ Scalar = str | int | float | bool | None
 
 
 def _warn_of_boolean_use() -> bool:
-    """Return True, as for any tuple. Raising would stop working programs that test `if condition:` for None."""
+    """Warn that a condition was used as a Python boolean, and return True, as any non-empty tuple would.
+
+    Raising would break working programs that write `if condition:` to mean `if condition is not None:`.
+    """
     warnings.warn(
         "a condition is always true in Python, so `and`, `or`, `not` and `if` do not evaluate it. "
         "Use when=[first, second] or when=AnyOf(first, second), and compare with None to test for an absent condition.",

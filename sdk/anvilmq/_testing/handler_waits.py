@@ -58,18 +58,24 @@ def _frames(attempt: Attempt) -> list[FrameType]:
 
 
 def _depends_on_test(attempt: Attempt) -> bool:
-    """Return whether an async handler is waiting for the test's broker, in a long sleep or for its own asyncio.Event."""
+    """Return whether an async handler is unlikely to continue until the test acts, so waiting for it is pointless.
+
+    That is the case while it awaits the test's clock or broker, a long real sleep, or its own asyncio event or queue.
+    """
     if attempt.replay is not None and attempt.replay.is_deciding:
-        return False
+        return False  # The replay of a durable handler resumes it without help, after a limited real time.
     if waits_for_clock(attempt):
         return True
     frames = _frames(attempt)
     if len(frames) < 2:
-        return False
-    module, caller = (frame.f_globals.get("__name__", "") for frame in (frames[-1], frames[-2]))
-    if module == "asyncio.tasks" and frames[-1].f_code.co_name == "sleep":
-        return bool(frames[-1].f_locals["delay"] > HANDLER_WAIT_S)
+        return False  # The handler is not inside another coroutine that would show what it awaits.
+    innermost = frames[-1]
+    module = innermost.f_globals.get("__name__", "")
+    calling_module = frames[-2].f_globals.get("__name__", "")
+    if module == "asyncio.tasks" and innermost.f_code.co_name == "sleep":
+        return bool(innermost.f_locals["delay"] > HANDLER_WAIT_S)
     if module in ("asyncio.locks", "asyncio.queues"):
         # Network libraries use these primitives too, so only the handler's own module counts.
-        return caller in (getattr(attempt.definition.fn, "__module__", None), "anvilmq.testing")
+        return calling_module in (getattr(attempt.definition.fn, "__module__", None), "anvilmq.testing")
+    # A handler that is suspended inside the SDK is waiting for the test's broker.
     return bool(module.startswith("anvilmq."))

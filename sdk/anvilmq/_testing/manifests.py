@@ -42,7 +42,8 @@ class StubbedManifests(Listener):
             preflight.check_renders(defined)
         for job in self._bundle.jobs():
             if "queue" not in job:
-                # Each renewal of a short lease would stop the clock, which makes a long stub slow.
+                # A job without a queue is a pod or a request, so a stub runs it. The test clock stops at each
+                # renewal of a lease, so a short lease would make a long stub slow.
                 job["leaseSeconds"] = 3_600
 
     async def apply(self, admin: Admin) -> None:
@@ -52,8 +53,12 @@ class StubbedManifests(Listener):
             await applying.apply_scheduler(admin, scheduler, is_suspended=False)
 
     def route(self, app: Anvil, clock: Clock) -> Anvil:
-        """Define the runner's jobs, and return the view of the tested app that its worker must use."""
+        """Divide the steps between `runner_app` and the tested app, and return the app that the test's worker must run.
+
+        The returned app is a copy of the tested one, in which stubs take the place of the handlers that they match.
+        """
         runner = Runner(self.runner_app, self._bundle, self._stubs, clock, self, is_isolated=True)
+        # A target is a queue and a job name. These steps have no pod or HTTP handler, so they need a worker.
         worker_steps = [step for step in self._steps if step.target and step.target not in self._handlers]
         routing.define_handlers(self.runner_app, runner, routing.runner_jobs(self._handlers, worker_steps, app))
         return routing.with_stubs(app, runner, self._steps, self._stubs)
@@ -72,10 +77,11 @@ class StubbedManifests(Listener):
         self._stubs.add(stub, self._steps)
 
     def cannot_run(self, error: Exception) -> None:
+        """Record a mistake in the test, such as a step without a stub, for `raise_mistake` to raise later."""
         self._mistakes.append(error)
 
     def raise_mistake(self) -> None:
-        """Raise the first of the mistakes since the last call, such as a step without a stub."""
+        """Raise the first error that `cannot_run` has recorded, if there is one, and forget the others."""
         if self._mistakes:
             first = self._mistakes[0]
             self._mistakes.clear()

@@ -108,16 +108,21 @@ def require(needed: Mapping[str, str], info: GetServerInfoResponse) -> None:
 
 
 def of_message(message: Message) -> dict[str, str]:
-    """Return the feature that each newer field needs, at any depth of a message."""
+    """Return the broker features that a message needs, including those of its nested messages.
+
+    Each key describes a field for an error message, and its value is the name of the feature.
+    """
     needed = _of_parameter_fields(message) if isinstance(message, FlowTemplate) else {}
     for field, value in message.ListFields():
+        feature = FEATURE_OF_FIELD.get(field.full_name)
         # Turning a queue's setting off asks nothing of a broker that does not have it.
-        if (feature := FEATURE_OF_FIELD.get(field.full_name)) and (value or "QueueConfig" not in field.full_name):
+        if feature and (value or "QueueConfig" not in field.full_name):
             description = _DESCRIPTIONS.get(field.full_name) or _DESCRIPTIONS.get(field.name, field.name)
             needed[description] = feature
         if isinstance(value, Message):
             needed |= of_message(value)
         elif field.message_type and not isinstance(value, Mapping):
+            # This is a repeated field of messages.
             for part in value:
                 needed |= of_message(part)
     return needed

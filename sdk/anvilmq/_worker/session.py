@@ -286,12 +286,13 @@ class Session:
             self._schedule_timer()
 
     def _open_frame(self) -> wire.WorkRequest:
+        """Build the first frame of a new stream, which declares the worker's pools and the leases that it resumes."""
         self._drain_inbox()
         frame = wire.WorkRequest()
         frame.open.worker.CopyFrom(self._identity)
         frame.open.max_frame_bytes = MAX_FRAME_BYTES
         for slots in self._pools.values():
-            slots.open_credit = 0
+            slots.open_credit = 0  # Credit that was granted on an earlier stream does not carry over.
             frame.open.pools.add(
                 id=slots.pool_id,
                 queues=slots.queues,
@@ -397,11 +398,12 @@ class Session:
             self._all_settled.set()
 
     def _on_rejected(self, pending: PendingSettlement, error: types.ItemError) -> None:
+        """Handle the broker's rejection of a job's outcome: resend it later, send another, or give up the lease."""
         if error.retry_after_ms:
             self._settle_later(pending, error.retry_after_ms / 1000)
             return
         if pending.settlement.timed_out:
-            # The broker rejects the report of a stopped handler, because the attempt ends as a timeout.
+            # This is the expected answer to `_report_stopped`, because the broker ends the attempt as a timeout.
             self._stopping.pop(pending.lease.token, None)
         elif error.reason == errors.LeaseLost.reason:
             self._record_lost(pending.lease)
@@ -437,6 +439,7 @@ class Session:
                 self._interrupt(lease, _cause(interrupt), interrupt.reason)
 
     def _interrupt(self, lease: Lease[Attempt], cause: Cause, text: str) -> None:
+        """Tell the listener to interrupt a handler. If the lease is gone, first discard its unsent reports."""
         if cause.lease_is_dead:
             self.leases.drop(lease.token)
             self._buffer.forget(lease.token)
@@ -444,6 +447,7 @@ class Session:
             if cause is Cause.LEASE_LOST:
                 self._record_lost(lease)
         if cause is Cause.ATTEMPT_TIMEOUT and lease.owner.delivery.flow_id and "stopped_handlers" in self.features:
+            # The step's run keeps its concurrency slot until `_report_stopped` says that the handler has ended.
             self._stopping[lease.token] = lease
         self._listener.on_interrupt(lease.owner, cause, text)
 
@@ -466,18 +470,22 @@ class Session:
         self.wake()
 
     def _drain_inbox(self) -> None:
+        """Run the callbacks in the inbox, and move the outcomes of its attempts to the send buffer."""
         self._urgent = False
-        pending, begin, settle = self._inbox, self.leases.settle, self._buffer.settle
-        while pending:
-            item = pending.popleft()
+        inbox = self._inbox
+        mark_settling = self.leases.settle  # Returns None if the lease is gone or is already settling.
+        buffer_settlement = self._buffer.settle
+        while inbox:
+            item = inbox.popleft()
             if not isinstance(item, tuple):
                 item()
                 continue
             attempt, ending = item
             settlement = ending.settlement
-            if settlement is not None and (lease := begin(attempt.token)) is not None:
-                settle(PendingSettlement(lease, settlement, ending.size))
+            if settlement is not None and (lease := mark_settling(attempt.token)) is not None:
+                buffer_settlement(PendingSettlement(lease, settlement, ending.size))
             elif self._stopping and attempt.finished:
+                # There is no outcome to send, but the broker may be waiting for a timed-out handler to end.
                 self._report_stopped(attempt)
 
     def _report_stopped(self, attempt: Attempt) -> None:
@@ -489,7 +497,7 @@ class Session:
         report = wire.Settlement(
             job_id=lease.job_id, lease_token=lease.token, outcome=wire.SETTLE_OUTCOME_RELEASE, timed_out=True
         )
-        self._buffer.settle(PendingSettlement(lease, report, 0))
+        self._buffer.settle(PendingSettlement(lease, report, size=0))
 
     def _put_progress(self, attempt: Attempt, progress_json: str) -> None:
         if self._is_running(attempt):

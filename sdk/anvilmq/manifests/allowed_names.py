@@ -40,7 +40,9 @@ def list_for(path: Sequence[str | int]) -> str:
 
 def problem(name: str, list_name: str, allowed: AllowedNames) -> str:
     """Return why a pod cannot use a name, or "" if it can."""
-    field, pattern = f"allowedNames.{list_name}", _FORMATS.get(list_name, _OBJECT)
+    field = f"allowedNames.{list_name}"
+    # A list without a format of its own holds the names of Kubernetes objects, such as Secrets.
+    pattern = _FORMATS.get(list_name, _OBJECT)
     if not pattern.fullmatch(name):
         return f"is not a valid value for {field}; correct the value that it refers to"
     if pattern is _OBJECT and name.startswith(_RESERVED):
@@ -51,7 +53,7 @@ def problem(name: str, list_name: str, allowed: AllowedNames) -> str:
 
 
 def is_listed(name: str, entries: Sequence[str]) -> bool:
-    """Return whether a name matches one of a list's entries."""
+    """Return whether a name matches one of a list's entries, in which `*` is the only wildcard."""
     patterns = (glob.escape(entry).replace("[*]", "*") for entry in entries)
     return any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns)
 

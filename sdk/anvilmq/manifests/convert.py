@@ -75,27 +75,32 @@ def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_t
     """Convert a FlowTemplate to a graph, or turn its flat list of nodes into a tree.
 
     Raises:
-        ManifestError: The nodes do not form a tree with each parent listed before its children.
+        ManifestError: Fields of the spec conflict, or the nodes do not form a tree with each parent listed before its
+            children.
     """
     if spec.nodes and spec.steps:
         raise ManifestError("steps: cannot be combined with nodes; remove one of them")
     if not spec.nodes and not spec.steps:
         raise ManifestError("nodes: must contain at least the root node, unless the flow has steps")
-    for used in specs.PARAMETER.findall(spec.workspace.size if spec.workspace else ""):
+    workspace_size = spec.workspace.size if spec.workspace else ""
+    for used in specs.PARAMETER.findall(workspace_size):
         if all(param.name != used for param in spec.params):
             raise ManifestError(f"workspace.size: parameter {used!r} is not declared; add it to params")
     message = flow_template_service_pb2.FlowTemplate(
         name=name, parameters=[_parameter(param, encode) for param in spec.params]
     )
     if spec.update_policy == "NewRuns":
-        message.update_policy, message.version = flow_template_service_pb2.UPDATE_POLICY_NEW_RUNS, spec.version
+        message.update_policy = flow_template_service_pb2.UPDATE_POLICY_NEW_RUNS
+        message.version = spec.version
     elif spec.version:
         raise ManifestError("version: needs updatePolicy: NewRuns, so that an edit cannot change a run's version")
-    if (limit := spec.concurrency) is not None:
+    if spec.concurrency is not None:
         if not spec.steps:
             raise ManifestError("concurrency: applies only to a graph; use steps instead of nodes")
-        message.concurrency.limit, message.concurrency.timeout_ms = limit.limit, limit.timeout_seconds * 1_000
-        message.concurrency.key, message.concurrency.name = limit.key, limit.name
+        message.concurrency.limit = spec.concurrency.limit
+        message.concurrency.timeout_ms = spec.concurrency.timeout_seconds * 1_000
+        message.concurrency.key = spec.concurrency.key
+        message.concurrency.name = spec.concurrency.name
     if spec.steps:
         message.root.graph.CopyFrom(_graph(name, spec, encode))
     elif spec.finally_steps or spec.timeout_seconds or spec.finally_timeout_seconds:

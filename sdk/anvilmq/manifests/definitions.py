@@ -39,7 +39,10 @@ def queue(name: str, spec: Mapping[str, Any]) -> ApplyQueueRequest:
 
 
 def spec_hash(name: str, spec: Mapping[str, Any]) -> str:
-    """Return the SHA-256 of the name and spec, which the operator uses to detect changes."""
+    """Return the SHA-256 of the name and spec, which the operator uses to detect changes.
+
+    Return "" if the spec is nested too deeply to encode.
+    """
     try:
         return hashlib.sha256(compact_json({"name": name, "spec": spec})).hexdigest()
     except Malformed:
@@ -57,6 +60,7 @@ def compact_json(value: Any) -> bytes:
 
 @contextmanager
 def _as_malformed() -> Iterator[None]:
+    """Convert a ManifestError to Malformed, and prefix the field path that starts its message with "spec."."""
     try:
         yield
     except specs.ManifestError as error:

@@ -62,10 +62,12 @@ def warnings(spec: Any) -> Iterator[str]:
 
 
 def found_in(text: str) -> list[tuple[str, str]]:
-    """Return the tool and the text of each foreign reference in a string."""
+    """Return each Argo Workflows or Tekton reference in a string, as the name of the tool and the matched text."""
+    # A Jinja template can define a variable such as `item`, and `{{ item }}` then only looks like Argo syntax.
     jinja_variables = {name.strip() for names in _JINJA_VARIABLE.findall(text) for name in names.split(",")}
     references = []
     for match in _ARGO.finditer(text):
+        # An Argo expression, which starts with `{{=`, has no name.
         variable = (match["name"] or "").partition(".")[0]
         if variable not in jinja_variables:
             references.append(("Argo Workflows", match[0]))

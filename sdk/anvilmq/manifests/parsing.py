@@ -36,7 +36,11 @@ def check_size(data: bytes, source: str) -> bytes:
 
 
 def parse(data: bytes, source: str, duplicates: list[str] | None = None) -> list[Any]:
-    """Return the documents in a file, with lists expanded and empty documents omitted. Raises ManifestError."""
+    """Return the documents in a file, with lists expanded and empty documents omitted. Raises ManifestError.
+
+    `source` names the file in errors. If `duplicates` is given, a repeated YAML key below the top level adds a warning
+    to that list instead of raising.
+    """
     return list(_flatten(_parse(data, source, duplicates)))
 
 
@@ -61,7 +65,10 @@ def _flatten(document: Any) -> Iterator[Any]:
 
 
 def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any:
+    """Parse a file as JSON, or else as YAML, or else as a series of JSON objects. Raises ManifestError."""
+
     def check_keys(pairs: list[tuple[str, Any]]) -> None:
+        """Raise ManifestError if the members of a JSON object repeat a key."""
         for key, count in Counter(key for key, _ in pairs).items():
             if count == 1:
                 continue
@@ -74,18 +81,20 @@ def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any
     try:
         data = data.decode(encoding).encode()
     except UnicodeError:
-        raise ManifestError(f"{source} {encoding_problem(data) or f'is not valid {encoding}'}") from None
+        problem = encoding_problem(data) or f"is not valid {encoding}"
+        raise ManifestError(f"{source} {problem}") from None
     try:
         # msgspec silently keeps the last of two equal keys, so check for them separately.
         json.loads(data, object_pairs_hook=check_keys)
         return msgspec.json.decode(data)
     except ManifestError:
-        raise
+        raise  # The file is JSON with a duplicate key, so do not try it as YAML.
     except (msgspec.DecodeError, ValueError, RecursionError):
         try:
             return yaml_loader.load_all(data, duplicates)
         except ValueError as error:
-            if len(values := _split_json(data.decode())) > 1:
+            values = _split_json(data.decode())
+            if len(values) > 1:
                 return [_parse(value.encode(), source) for value in values]
             raise ManifestError(f"{source}: {error}") from None
 

@@ -69,20 +69,22 @@ def containers(pod: Fields) -> Iterator[tuple[str, Fields]]:
 
 
 def amount(quantity: object, divisor: object = 1) -> int:
-    """Return a valid quantity in units of another, rounded up."""
+    """Divide one valid Kubernetes quantity by another and round up. For example, "1Gi" by "1Mi" is 1024."""
     return math.ceil(_exact(quantity) / _exact(divisor))
 
 
 def _exact(quantity: object) -> Decimal:
+    """Convert a valid Kubernetes quantity, such as "500m" or "1Gi", to a number."""
     match = schema.QUANTITY.fullmatch(str(quantity))
     assert match is not None
     suffix = match[2] or ""
     if suffix in _FACTORS:
         return Decimal(match[1]) * _FACTORS[suffix]
-    return Decimal(match[0])
+    return Decimal(match[0])  # The suffix is an exponent, as in 1e3.
 
 
 def _check_pod(pod: Fields, path: str, *, has_workspace: bool) -> None:
+    """Raise ManifestError for the first mistake in a pod's labels, volumes or containers."""
     spec = pod.get("spec", {})
     if not spec.get("containers"):
         raise ManifestError(f"{path}.spec.containers: is required; add a container")
@@ -90,16 +92,16 @@ def _check_pod(pod: Fields, path: str, *, has_workspace: bool) -> None:
     volumes = {inline.WORKSPACE_VOLUME} if has_workspace else set()
     for index, volume in enumerate(spec.get("volumes", ())):
         where = f"{path}.spec.volumes[{index}]"
-        _add_name(volume, volumes, where)
-        if len(volume) > 2:
+        _add_unique_name(volume, volumes, where)
+        if len(volume) > 2:  # A volume has a name and at most one source.
             raise ManifestError(f"{where}: has several sources; keep one")
-        for item in (
-            item for source in volume.values() if isinstance(source, dict) for item in source.get("items", ())
-        ):
-            _check_relative(item.get("path", ""), f"{where}: the path of an item")
+        sources = [value for value in volume.values() if isinstance(value, dict)]
+        for source in sources:
+            for item in source.get("items", ()):
+                _check_relative(item.get("path", ""), f"{where}: the path of an item")
     names: set[str] = set()
     for field, container in containers(pod):
-        _add_name(container, names, f"{path}.{field}")
+        _add_unique_name(container, names, f"{path}.{field}")
         _check_container(container, volumes, f"{path}.{field}")
 
 
@@ -108,11 +110,13 @@ def _check_labels(labels: Mapping[str, str], path: str) -> None:
     for key, value in labels.items():
         if not _LABEL_KEY.fullmatch(key):
             raise ManifestError(f"{path}: {key!r} is not a valid key; {rule}")
+        # A value with a reference is not known until the pod is rendered.
         if "$(" not in value and not _LABEL_VALUE.fullmatch(value):
             raise ManifestError(f"{path}.{key}: {value!r} is not a valid value; {rule}")
 
 
-def _add_name(item: Fields, names: set[str], path: str) -> None:
+def _add_unique_name(item: Fields, names: set[str], path: str) -> None:
+    """Add the name of a volume or a container to `names`. Raises ManifestError if it is invalid or already there."""
     name = item.get("name", "")
     if not _NAME.fullmatch(name):
         raise ManifestError(f"{path}.name: must have 1 to 63 lower-case letters, digits and dashes, got {name!r}")
@@ -125,7 +129,7 @@ def _check_container(container: Fields, volumes: set[str], path: str) -> None:
     if not container.get("image", "").strip():
         raise ManifestError(f"{path}.image: is required; add it here or in podDefaults")
     for field, choices in _CHOICES.items():
-        if container.get(field, choices[0]) not in choices:
+        if field in container and container[field] not in choices:
             raise ManifestError(f"{path}.{field}: must be one of {', '.join(choices)}, got {container[field]!r}")
     for index, variable in enumerate(container.get("env", ())):
         _check_variable(variable, f"{path}.env[{index}]")
@@ -146,6 +150,7 @@ def _check_variable(variable: Fields, path: str) -> None:
 
 
 def _check_mount(mount: Fields, volumes: set[str], mount_paths: set[str], path: str) -> None:
+    """Raise ManifestError if a volume mount is invalid. Its path is added to `mount_paths`, to detect duplicates."""
     if mount.get("name") not in volumes:
         remedy = "add it to the pod's volumes"
         if mount.get("name") == inline.WORKSPACE_VOLUME:
@@ -164,11 +169,13 @@ def _check_mount(mount: Fields, volumes: set[str], mount_paths: set[str], path: 
 
 
 def _check_relative(relative: str, subject: str) -> None:
+    """Raise ManifestError if a path is empty, is absolute or contains "..". The message starts with `subject`."""
     if not relative or relative.startswith("/") or ".." in relative.split("/"):
         raise ManifestError(f"{subject} must be relative, and must not contain '..', got {relative!r}")
 
 
 def _check_resources(resources: Fields, path: str) -> None:
+    """Raise ManifestError if a request exceeds its limit. Quantities with references cannot be compared yet."""
     limits = resources.get("limits", {})
     for name, request in resources.get("requests", {}).items():
         limit = limits.get(name)

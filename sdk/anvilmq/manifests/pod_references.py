@@ -134,17 +134,19 @@ def is_data(reference: str) -> bool:
 
 
 def plan(spec: specs.TemplateSpec) -> Plan:
-    """Decide which references in a template's pods are replaced. None of them makes a valid graph invalid.
+    """Decide which references in a template's pods and requests are replaced, and which stay as text.
+
+    A reference that the broker could not resolve stays as text with a warning, so it cannot invalidate the graph.
 
     Raises:
-        ManifestError: A reference would stay as text in a field that cannot contain text.
+        ManifestError: Such a reference is outside a variable's value, or `allowedNames` is invalid.
     """
     _check_allowed_names(spec)
     steps = {step.name: step for step in spec.steps_by_field.values()}
     dependencies = {name: _dependencies(step) for name, step in steps.items()}
     loops = {name for name, step in steps.items() if step.for_each is not msgspec.UNSET}
     outline = Outline(steps, loops, {step.name for step in spec.finally_steps})
-    result = Plan({}, [], {})
+    result = Plan(reserved={}, warnings=[], digests={})
     for field, step in spec.steps_by_field.items():
         if step.job is None or not step.job.has_handler:
             continue
@@ -159,15 +161,19 @@ def plan(spec: specs.TemplateSpec) -> Plan:
                 if problem and slot.kind != "variable":
                     raise specs.ManifestError(f"{where}: {reference} cannot be replaced, because {problem}")
                 if not problem:
+                    # Record the new dependency, so that a later reference cannot close a cycle.
                     dependencies[step.name].update(grammar.steps_in(reference))
                     result.warnings.extend(_inherited_skip(reference, step, spec, where))
                 elif not foreign_references.found_in(reference):
                     result.warnings.append(f"{where}: {reference} stays as text, because {problem}")
+                # A second $ escapes the reference, so that the broker leaves it as text.
                 values[reference] = f"${reference}" if problem else reference
-        if any(reference == value for reference, value in values.items()):
+        kept_as_text = [reference for reference, value in values.items() if value != reference]
+        has_replaced_references = len(kept_as_text) < len(values)
+        if has_replaced_references:
             result.reserved[step.name] = values
         if form == "pod":
-            result.digests[step.name] = digest(text for text, value in values.items() if text != value)
+            result.digests[step.name] = digest(kept_as_text)
     return result._replace(warnings=list(dict.fromkeys(result.warnings)))
 
 
@@ -228,13 +234,15 @@ def _check_allowed_names(spec: specs.TemplateSpec) -> None:
 
 
 def _misplaced(slot: Slot, where: str) -> Iterator[str]:
+    """Warn of the references in one string of a pod or a request that cannot be replaced where they are written."""
     if slot.kind == "image" and slot.references and not TAGGED_IMAGE.fullmatch(slot.text):
         yield f"{where}: only the tag or digest can be a reference, unless a FlowTemplate has allowedNames.images"
     if slot.kind == "variable" and re.search(r"(?<!\$)\$\(params\)", slot.text):
         yield f"{where}: $(params) stays as text; name one parameter, as in $(params.NAME)"
     if slot.kind:
-        return
+        return  # References work in this field.
     remedy = _GENERAL_REMEDY
+    # A path inside a container has the form ("spec", "containers", INDEX, FIELD, ...).
     if slot.container and slot.path[3] in ("command", "args"):
         remedy = f"{_VARIABLE_REMEDY} here"
     elif slot.path[-1] in ("subPath", "subPathExpr"):
@@ -244,14 +252,18 @@ def _misplaced(slot: Slot, where: str) -> Iterator[str]:
     for reference in slot.references:
         if foreign_references.found_in(reference):
             continue  # It has a warning of its own.
-        # In a script, something like $(run.sh) is a command.
-        if is_data(reference) or reference.startswith("$(steps.") or is_valid(reference[2:-1]):
+        # Warn only of text that is clearly meant as a reference. In a script, $(run.sh) is a shell command.
+        reference_name = reference.removeprefix("$(").removesuffix(")")
+        if is_data(reference) or reference_name.startswith("steps.") or is_valid(reference_name):
             yield f"{where}: {reference} stays as text; {remedy}"
 
 
 def is_valid(name: str) -> bool:
-    """Return whether the name of a placeholder has the form of one of ours."""
-    return name.startswith("params.") or name in grammar.RUN_NAMES or grammar.parse_if_valid(name) is not None
+    """Return whether `$(name)` has the syntax of a reference that the broker resolves."""
+    if name.startswith("params.") or name in grammar.RUN_NAMES:
+        return True
+    # The parser covers only the other references, which start with `steps`, `item` or `flow`.
+    return grammar.parse_if_valid(name) is not None
 
 
 def _inherited_skip(reference: str, step: specs.Step, spec: specs.TemplateSpec, where: str) -> Iterator[str]:
@@ -270,16 +282,22 @@ def _inherited_skip(reference: str, step: specs.Step, spec: specs.TemplateSpec, 
 
 
 def data_of(job: specs.JobTemplate) -> Any:
-    """Return a job's data, or None if `dataJSON` is invalid."""
+    """Return a job's `data`, or else its decoded `dataJSON`, or else {}. Return None if `dataJSON` is invalid."""
+    if job.data is not msgspec.UNSET:
+        return job.data
     try:
-        return msgspec.json.decode(job.data_json or "{}") if job.data is msgspec.UNSET else job.data
+        return msgspec.json.decode(job.data_json or "{}")
     except (msgspec.DecodeError, ValueError, RecursionError):
         return None
 
 
 def _dependencies(step: specs.Step) -> set[str]:
-    fields = [step.job and data_of(step.job), step.when, step.template, step.for_each or None]
-    return {*step.depends_on, *grammar.steps_in(msgspec.json.encode(fields).decode())}
+    """Return the steps that a step lists in `dependsOn`, or refers to outside its pod."""
+    data = data_of(step.job) if step.job else None
+    for_each = step.for_each or None  # UNSET cannot be encoded.
+    # Encoding the fields as JSON lets one search find the references at any depth.
+    text = msgspec.json.encode([data, step.when, step.template, for_each]).decode()
+    return {*step.depends_on, *grammar.steps_in(text)}
 
 
 def _obstacle(
@@ -291,8 +309,10 @@ def _obstacle(
 ) -> str:
     """Return why the broker cannot resolve a reference for a step, with a remedy, or "" if it can."""
     assert step.job is not None
-    if not is_valid(name := reference[2:-1]):
+    name = reference.removeprefix("$(").removesuffix(")")
+    if not is_valid(name):
         return f"it is not a valid reference; correct it, or write ${reference} for the text"
+    # `params.build.image` splits into `params.build` and ["image"]. Only a parameter has fields here.
     whole, fields = grammar.split_parameter(name)
     root, _, parameter = whole.partition(".")
     types = {param.name: param.type for param in spec.params}
@@ -302,13 +322,18 @@ def _obstacle(
         return f"parameter {parameter!r} has no fields; give it the type Object or Array"
     if len(fields) > grammar.MAX_FIELDS:
         return f"it has more than {grammar.MAX_FIELDS} fields; select a larger part"
-    if parsed := grammar.parse(name):
-        has_item, is_cleanup = step.name in outline.loops, step.name in outline.cleanups
+    parsed = grammar.parse(name)  # This is None for `params` and `run`, which every step can use.
+    if parsed:
+        has_item = step.name in outline.loops
+        is_cleanup = step.name in outline.cleanups
         if obstacle := outline.obstacle(parsed, has_item=has_item, is_cleanup=is_cleanup):
             return _PROBLEMS[obstacle].format(parsed.step)
+        # Referring to this step itself, or to one that depends on it, would form a cycle.
         if parsed.step and step.name in _with_dependencies(parsed.step, dependencies):
             return _PROBLEMS[Obstacle.RUNS_LAST].format(parsed.step)
-    if not isinstance(data := data_of(step.job), dict) or RESERVED in data:
+    # The resolved values reach the runner under a reserved key of the step's data.
+    data = data_of(step.job)
+    if not isinstance(data, dict) or RESERVED in data:
         return f"the step's data is not an object, or has the key {RESERVED}; move the data into a field of an object"
     return ""
 

@@ -29,7 +29,7 @@ Schema = Mapping[str, Any]
 
 
 def check(value: Any, name: str, path: str) -> Any:
-    """Return a value without its null fields, which the API server drops.
+    """Validate a value against a schema, and return it without its null fields, which the API server drops.
 
     Args:
         name: The kind of resource whose spec this is, or POD.
@@ -48,10 +48,11 @@ def _schemas() -> dict[str, Schema]:
 
 
 def _check(value: Any, schema: Schema, path: str) -> Any:
+    """Validate a value recursively, and return it without its null fields. Raises ManifestError."""
     if "$ref" in schema:
         schema = _schemas()[schema["$ref"]]
     if "type" not in schema:
-        return value
+        return value  # A free-form field accepts anything.
     _check_type(value, schema["type"], path)
     if "enum" in schema and value not in schema["enum"]:
         raise ManifestError(f"{path}: must be one of {', '.join(map(str, schema['enum']))}, got {value!r}")
@@ -70,6 +71,7 @@ def _check(value: Any, schema: Schema, path: str) -> Any:
 
 def _check_type(value: Any, type_name: str, path: str) -> None:
     python_type, description = _TYPES[type_name]
+    # In Python a bool is also an int, but it must not pass as a number.
     is_boolean = isinstance(value, bool)
     if isinstance(value, python_type) and is_boolean == (type_name == "boolean"):
         return
@@ -87,8 +89,11 @@ def _check_quantity(value: object, path: str) -> None:
 
 def _check_string(value: str, schema: Schema, path: str) -> None:
     _check_range(len(value), schema.get("minLength"), schema.get("maxLength"), f"{path}: its length must be")
-    # Unlike in Go, a final $ would also match before a line break.
-    if "pattern" in schema and not re.search(re.sub(r"\$$", r"\\Z", schema["pattern"]), value):
+    if "pattern" not in schema:
+        return
+    # Python's $ also matches before a final line break, so use \Z to match as the API server does.
+    pattern = re.sub(r"\$$", r"\\Z", schema["pattern"])
+    if not re.search(pattern, value):
         raise ManifestError(f"{path}: must match the pattern {schema['pattern']}; correct it")
 
 
@@ -110,6 +115,7 @@ def _check_list(items: list[Any], schema: Schema, path: str) -> list[Any]:
 
 
 def _check_object(fields: dict[str, Any], schema: Schema, path: str) -> dict[str, Any]:
+    """Validate a mapping's fields, and return them without the null ones. Raises ManifestError."""
     _check_range(len(fields), None, schema.get("maxProperties"), f"{path}: its number of entries must be")
     known = schema.get("properties", {})
     checked = {}
@@ -119,8 +125,9 @@ def _check_object(fields: dict[str, Any], schema: Schema, path: str) -> dict[str
             raise ManifestError(f"{path}.{name}: unknown field; {_suggestion(name, list(known))}")
         if name == "data" and "dataJSON" in known:
             _check_payload(value, f"{path}.data")
-        # Null is a real value in free-form fields such as `data`.
-        if value is not None or not field_schema:
+        # Null is a real value in free-form fields such as `data`, whose schema is empty.
+        is_free_form = not field_schema
+        if value is not None or is_free_form:
             checked[name] = _check(value, field_schema, f"{path}.{name}")
     for name in schema.get("required", ()):
         if name not in checked:
@@ -139,6 +146,7 @@ def _check_payload(value: Any, path: str) -> None:
 
 
 def _suggestion(name: str, known: list[str]) -> str:
-    for similar in difflib.get_close_matches(str(name), known, n=1):
-        return f"did you mean {similar}?"
+    similar = difflib.get_close_matches(str(name), known, n=1)
+    if similar:
+        return f"did you mean {similar[0]}?"
     return f"valid fields are {', '.join(known)}"

@@ -10,7 +10,10 @@ _NUMBERED: Final = ("steps", "finally", "nodes", "params")
 
 
 def with_fields(value: Any, field: str = "") -> Iterator[tuple[str, str]]:
-    """Yield the path and the text of each string value. A list item is identified by its name if it has one."""
+    """Yield the path and the text of each string inside a value, in document order.
+
+    `field` is the path of the value itself. A path looks like `steps[0].job.pod.spec.containers[main].image`.
+    """
     stack = [(field, value)]
     while stack:
         field, value = stack.pop()
@@ -25,6 +28,9 @@ def with_fields(value: Any, field: str = "") -> Iterator[tuple[str, str]]:
 
 
 def _label(field: str, index: int, item: Any) -> object:
-    if isinstance(item, dict) and field not in _NUMBERED:
+    """Return the text between the brackets in a list item's path: its name, or else its index."""
+    if field in _NUMBERED:
+        return index  # Errors identify the items of these lists by position, even if they have names.
+    if isinstance(item, dict):
         return item.get("name", index)
     return index

@@ -122,7 +122,8 @@ def check_job(job: JobTemplate | JobSpec, path: str) -> None:
 
 
 def check_template(spec: TemplateSpec) -> None:
-    """Check the jobs of a template."""
+    """Check each job of a template, and that its tree of nodes is not too deep to encode."""
+    # Parents are listed before their children, which the converter enforces. The root's parent is None.
     depths: dict[str | None, int] = {}
     for index, node in enumerate(spec.nodes):
         check_job(node.job, f"nodes[{index}].job")
@@ -164,8 +165,10 @@ def _check_timing(spec: SchedulerSpec) -> None:
 
 
 def _normalize(value: Any, schema: inspect.Type, path: str) -> Any:
+    """Return a value without its null fields, at any depth. Reject unknown fields, choices and non-mappings."""
     match schema, value:
         case inspect.UnionType(types=(inner, *_)), _:
+            # An optional field is a union whose first member is its real type.
             return _normalize(value, inner, path)
         case inspect.ListType(item_type=inner), list():
             return [_normalize(item, inner, f"{path}[{index}]") for index, item in enumerate(value)]
@@ -192,7 +195,8 @@ def reject_unknown(document: Mapping[Any, Any], known: Collection[str], path: st
     """Check that a document has only known fields."""
     for key in document:
         if key not in known:
-            raise UnknownField(f"{f'{path}.{key}'.lstrip('.')}: unknown field; valid fields are {', '.join(known)}")
+            field = f"{path}.{key}".lstrip(".")
+            raise UnknownField(f"{field}: unknown field; valid fields are {', '.join(known)}")
 
 
 def _error_at(path: str, message: str) -> ManifestError:

@@ -27,7 +27,7 @@ class Outline(NamedTuple):
 
 
 def outline(spec: Mapping[str, Any]) -> Outline:
-    """Summarize a valid spec."""
+    """Extract the workspace, the nested templates and the concurrency settings from a valid FlowTemplate spec."""
     steps = [*(spec.get("steps") or ()), *(spec.get("finally") or ())]
     callers = [step for step in steps if step.get("template")]
     concurrency = spec.get("concurrency") or {}

@@ -26,8 +26,10 @@ _NUMBER: Final = re.compile(
 def load_all(data: bytes, duplicates: list[str] | None = None) -> list[Any]:
     """Parse every document in a file. Raises ValueError if the file is invalid or exceeds a limit.
 
-    If `duplicates` is given, a repeated key is reported there instead, and its last value applies as it does in Helm.
+    A repeated key is an error too. If `duplicates` is given, one below the top level only adds a warning to that list,
+    and its last value applies, as it does in Helm.
     """
+    # PyYAML takes a loader class, not an instance, so the options of this call go into a new subclass.
     loader = type("_Loader", (_Loader,), {"duplicates": duplicates, "hides_keys": has_secret(data)})
     try:
         _check_limits(data)
@@ -58,25 +60,33 @@ def lines_with_booleans(data: bytes) -> list[int]:
 
 
 def _check_limits(data: bytes) -> None:
-    """Measure the file's expanded size from parser events, before any values are built."""
-    values = characters = 0
-    anchors: dict[str | None, tuple[int, int]] = {}
+    """Raise ValueError if the file is nested too deeply, or would be too large once its aliases are expanded.
+
+    This reads only parser events, so no values are built. A size is a number of values and a number of characters.
+    """
+    values = 0
+    characters = 0
+    anchor_sizes: dict[str | None, tuple[int, int]] = {}
+    # The anchor of each collection that is still open, and both totals at its start.
     parents: list[tuple[str | None, int, int]] = []
     for event in yaml.parse(data, yaml.SafeLoader):
         size = (0, 0)
         if isinstance(event, yaml.AliasEvent):
             if any(anchor == event.anchor for anchor, _, _ in parents):
                 raise _error_at(event, "an alias refers to a value that contains it")
-            size = anchors.get(event.anchor, size)
+            size = anchor_sizes.get(event.anchor, (0, 0))
         elif isinstance(event, yaml.ScalarEvent):
-            size = anchors[event.anchor] = (1, len(event.value))
+            size = (1, len(event.value))
+            anchor_sizes[event.anchor] = size
         elif isinstance(event, yaml.CollectionStartEvent):
             parents.append((event.anchor, values, characters))
             size = (1, 0)
         elif isinstance(event, yaml.CollectionEndEvent):
             anchor, values_before, characters_before = parents.pop()
-            anchors[anchor] = (values - values_before, characters - characters_before)
-        values, characters = values + size[0], characters + size[1]
+            anchor_sizes[anchor] = (values - values_before, characters - characters_before)
+        added_values, added_characters = size
+        values += added_values
+        characters += added_characters
         if len(parents) > MAX_DEPTH:
             raise _error_at(event, f"values are nested more than {MAX_DEPTH} levels deep")
         if values > MAX_VALUES or characters > MAX_BYTES:
@@ -89,6 +99,7 @@ class _Loader(yaml.SafeLoader):
     hides_keys = False
 
     def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
+        """Compose a mapping, turn its number and boolean keys into strings, and report its duplicate keys."""
         # This runs before `<<` is expanded, so a key may still override a merged one.
         node = super().compose_mapping_node(anchor)
         seen: set[str] = set()
@@ -97,25 +108,28 @@ class _Loader(yaml.SafeLoader):
                 continue
             if key.tag in {"!number", f"{_TAG}bool"}:
                 # JSON keys are always strings.
-                key = yaml.ScalarNode(f"{_TAG}str", json.dumps(self.construct_object(key)).strip('"'), key.start_mark)
+                text = json.dumps(self.construct_object(key)).strip('"')
+                key = yaml.ScalarNode(f"{_TAG}str", text, key.start_mark)
                 node.value[index] = (key, value)
             if key.value in seen:
-                # YAML can read a part of a Secret's unquoted value as a key.
+                # Do not quote a key in a file with a Secret, because YAML can mistake a part of its value for one.
                 label = f"in column {key.start_mark.column + 1}" if self.hides_keys else repr(key.value)
                 # A repeated top-level key means that two documents lack a separator, so one of them would be lost.
-                if self.duplicates is None or not key.start_mark.column:
+                is_top_level = key.start_mark.column == 0
+                if self.duplicates is None or is_top_level:
                     raise _error_at(key, f"duplicate key {label}; remove one of them")
                 self.duplicates.append(str(_error_at(key, f"duplicate key {label}; its last value applies")))
             seen.add(key.value)
         return node
 
     def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
+        """Build a node's value. If a scalar does not match its tag, raise an error that does not quote it."""
         try:
             return super().construct_object(node, deep)
         except (ValueError, LookupError, AttributeError):
             if not isinstance(node, yaml.ScalarNode) or not node.tag.startswith(_TAG):
                 raise
-            # PyYAML does not check a value that has a tag such as !!int, and Python's error would quote it.
+            # PyYAML does not check a value that has a tag such as !!int, and Python's error could reveal a secret.
             problem = "the value does not match its tag; remove the tag"
             raise yaml.constructor.ConstructorError(problem=problem, problem_mark=node.start_mark) from None
 

@@ -130,11 +130,15 @@ def check_shape(template: Mapping[str, Any]) -> None:
     try:
         msgspec.convert(template, _Template)
     except msgspec.ValidationError as error:
+        # msgspec starts the path of a field with "$.", which a manifest does not have.
         raise Malformed(str(error).replace("`$.", "`")) from None
 
 
 def relations(job_id: str, queue: str, group_id: str | None, scheduler: str | None) -> dict[str, str]:
-    """Return the labels that select the Jobs which must not overlap with this job's once they are obsolete."""
+    """Return the labels that tie a Kubernetes Job to its AnvilMQ job, its group and its scheduler.
+
+    Before it starts a pod, the runner uses them to find the earlier pods that must not overlap with it.
+    """
     labels = {JOB_ID: job_id}
     if group_id:
         labels[GROUP_HASH] = parts.fingerprint([queue, group_id])
@@ -144,7 +148,10 @@ def relations(job_id: str, queue: str, group_id: str | None, scheduler: str | No
 
 
 def slot_labels(headers: Mapping[str, str]) -> dict[str, str]:
-    """Return a label for each concurrency slot that a step runs in. Its value is the ID of the slot's holder."""
+    """Return a label for each concurrency slot that a step's headers name.
+
+    The label's key contains the slot's digest, and its value is the ID of the run that holds the slot.
+    """
     labels = {}
     for name, holder in headers.items():
         match = _SLOT_HEADER.fullmatch(name)
@@ -173,32 +180,35 @@ def job(
     timeout_s: int | None,
     replacement: int = 0,
 ) -> dict[str, Any]:
-    """Render the Job. It has no TTL yet, so that it cannot vanish and run again.
+    """Render the Kubernetes Job for an attempt.
+
+    The Job has no TTL yet. If it were deleted before its outcome was reported, the attempt would run again.
 
     Raises:
         Malformed: The handler's template is invalid.
-        PayloadUnusable: The payload is not short text, or lacks a field that the template uses.
+        PayloadUnusable: The payload is too large, is not UTF-8, or lacks a valid value for a reference in the template.
     """
-    text, values = pod_references.detach(_as_text(payload)) if _is_step(handler) else (_as_text(payload), None)
+    text = _as_text(payload)
+    reference_values: Mapping[str, msgspec.Raw] | None = None
+    if _is_step(handler):
+        # A step's payload also carries the values that the broker has resolved for the pod's references.
+        text, reference_values = pod_references.detach(text)
     template = _template(pool, handler, text)
-    _fill(template, handler, text, values)
-    own = {**variables, "ANVILMQ_PAYLOAD_FILE": f"{PAYLOAD_DIRECTORY}/payload"}
-    for container in _containers(template["spec"]):
-        written = container.get("env") or []
-        if container is template["spec"]["containers"][0]:
-            path = str(container.get("terminationMessagePath") or "/dev/termination-log")
-            written = parts.env({RESULT_FILE: _escape(path)}) + written
-        # These come first, so that the template's variables can refer to them.
-        container["env"] = parts.env({name: _escape(value) for name, value in own.items()}) + written
+    _fill(template, handler, text, reference_values)
+    _add_variables(template["spec"], variables)
     template["metadata"]["labels"] |= {**labels, **attempt.labels}
     # Without a podFailurePolicy, a pod that is being deleted fails its Job whatever its exit code. The runner then
     # decides whether to replace it.
-    spec = {"backoffLimit": 0, **({"activeDeadlineSeconds": timeout_s} if timeout_s else {}), "template": template}
+    spec: dict[str, Any] = {"backoffLimit": 0}
+    if timeout_s:
+        spec["activeDeadlineSeconds"] = timeout_s
+    spec["template"] = template
     if handler.result_from:
         template["metadata"]["labels"][RESULT_FROM] = handler.result_from
     owner = pool_owner(pool.name, pool.uid)
     if handler.owner:
-        # A CronJob deletes the finished Jobs of any controller with its name, and an import keeps the CronJob's name.
+        # The JobScheduler or FlowTemplate owns the Job in place of the pool, but is not its controller. An imported
+        # scheduler keeps its CronJob's name, and a CronJob deletes the finished Jobs of any controller with that name.
         owner |= msgspec.structs.asdict(handler.owner) | {"controller": False, "blockOwnerDeletion": True}
     metadata = {
         "name": attempt.job_name(handler.name, replacement),
@@ -209,11 +219,27 @@ def job(
     return {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}
 
 
+def _add_variables(pod_spec: Mapping[str, Any], variables: Mapping[str, str]) -> None:
+    """Add AnvilMQ's environment variables to each container. Only the first main container gets the result file."""
+    common = {**variables, "ANVILMQ_PAYLOAD_FILE": f"{PAYLOAD_DIRECTORY}/payload"}
+    for container in _containers(pod_spec):
+        env = container.get("env") or []
+        if container is pod_spec["containers"][0]:
+            path = str(container.get("terminationMessagePath") or "/dev/termination-log")
+            env = parts.env({RESULT_FILE: _escape(path)}) + env
+        # These come first, so that the template's variables can refer to them.
+        container["env"] = parts.env({name: _escape(value) for name, value in common.items()}) + env
+
+
 def _retention_labels(pool: Pool, handler: Handler) -> dict[str, str]:
-    if (history := handler.pod_history) is None:
+    """Return the labels that tell the runner how long to keep a finished Job, or how many of them to keep."""
+    history = handler.pod_history
+    if history is None:
         return {TTL: str(handler.ttl_seconds_after_finished)}
     labels = {KEEP: f"{history.succeeded}-{history.failed}", HANDLER_HASH: parts.fingerprint([pool.name, handler.name])}
-    return labels if history.ttl_seconds is None else labels | {TTL: str(history.ttl_seconds)}
+    if history.ttl_seconds is not None:
+        labels[TTL] = str(history.ttl_seconds)
+    return labels
 
 
 def sample_pod(pool: Pool, handler: Handler) -> dict[str, Any]:
@@ -233,22 +259,31 @@ def sample_pod(pool: Pool, handler: Handler) -> dict[str, Any]:
 
 
 def has_sample_values(handler: Handler) -> bool:
-    """Return whether `sample_pod` invents a value that no real pod may ever have."""
+    """Return whether the dry-run pod from `sample_pod` has a made-up value in place of a reference.
+
+    If so, an admission policy can deny that pod and still accept the real ones.
+    """
     allowed = _allowed(handler)
     for slot in pod_references.slots(handler.pod, allowed):
         if slot.kind == "name":
             list_name = allowed_names.list_for(slot.path)
+            # The sample is a real name if it is an entry of `allowedNames`, and not made from a wildcard.
             if allowed_names.sample(list_name, allowed) not in allowed[list_name]:
                 return True
         elif slot.kind in _FORMATS:
-            return True
+            return True  # This is an image tag, a resource quantity, or the key of a Secret or a ConfigMap.
     return False
 
 
 def _template(pool: Pool, handler: Handler, payload: str) -> dict[str, Any]:
+    """Return a copy of the handler's pod template that never restarts, and has the payload as a file. Raises Malformed.
+
+    The payload is stored in an annotation, which a volume exposes to every container.
+    """
     check_shape(handler.pod or {})
-    template = msgspec.json.decode(msgspec.json.encode(handler.pod))
-    metadata, spec = template.get("metadata") or {}, template["spec"]
+    template = msgspec.json.decode(msgspec.json.encode(handler.pod))  # This makes a deep copy.
+    metadata = template.get("metadata") or {}
+    spec = template["spec"]
     spec["restartPolicy"] = "Never"
     spec["volumes"] = [*(spec.get("volumes") or ()), parts.annotation_volume(_VOLUME, _PAYLOAD, "payload")]
     for container in _containers(spec):
@@ -339,15 +374,19 @@ def _is_replaceable(slot: pod_references.Slot, handler: Handler) -> bool:
 
 
 def _split_image(slot: pod_references.Slot, handler: Handler) -> tuple[str, str]:
-    if not (parts := pod_references.TAGGED_IMAGE.fullmatch(slot.text)) or not _is_replaceable(slot, handler):
+    """Split an image into its fixed repository and its tag or digest, which keeps the leading ":" or "@".
+
+    Raises:
+        Malformed: The repository has a reference, or the tag has one that this handler cannot replace.
+    """
+    match = pod_references.TAGGED_IMAGE.fullmatch(slot.text)
+    if match and _is_replaceable(slot, handler):
+        return match[1], match[2]
+    if _is_step(handler):
+        remedy = "list the images in allowedNames.images, or write it as REPOSITORY:$(params.NAME)"
+    else:
         remedy = "write it as REPOSITORY:$(data.FIELD), and put the value in the job's data"
-        remedy = (
-            "list the images in allowedNames.images, or write it as REPOSITORY:$(params.NAME)"
-            if _is_step(handler)
-            else remedy
-        )
-        raise Malformed(f"image {slot.text}: only the tag or digest can be a reference; {remedy}")
-    return parts[1], parts[2]
+    raise Malformed(f"image {slot.text}: only the tag or digest can be a reference; {remedy}")
 
 
 def _substituted(

@@ -33,27 +33,36 @@ class Deadline:
         self._wall_ms = wall_ms
 
     def resume(self, stored: types_pb2.Job) -> None:
-        """Continue from an earlier attempt's start, unless a user has retried the job since then."""
+        """Restore the deadline that an earlier attempt started, unless a user has retried the job since then."""
         if self.limit_s is None:
             return
         progress = self._notes.progress
         if progress.starts_before_retry != stored.starts_before_retry:
+            # A manual retry changes this counter, and gives the job its full time again.
             progress.started_at_ms = 0
             progress.starts_before_retry = stored.starts_before_retry
         if progress.started_at_ms:
             self.start()
 
     def start(self) -> None:
-        """Count from the creation of the first Job, so that waiting for a quota uses none of the time."""
+        """Set the deadline, counting from the saved start time, or from now if there is none.
+
+        The runner calls this when it creates the first Kubernetes Job, so waiting for a quota uses none of the time.
+        """
         if self.limit_s is None or self.at_s is not None:
             return
         progress = self._notes.progress
-        progress.started_at_ms = progress.started_at_ms or self._wall_ms()
+        if not progress.started_at_ms:
+            progress.started_at_ms = self._wall_ms()
         self._notes.save()
         self.at_s = progress.started_at_ms / 1_000 + self.limit_s
 
     def pod_timeout_s(self) -> int | None:
-        """Return how long a new pod may run, within this deadline and the attempt's own. Raises HandlerFailed."""
+        """Return the seconds until this deadline or the attempt's timeout, whichever is first, or None without either.
+
+        Raises:
+            HandlerFailed: This deadline has already passed.
+        """
         now_s = self._now_s()
         ends_s = []
         if self.at_s is not None:
@@ -61,6 +70,7 @@ class Deadline:
                 raise HandlerFailed("no time is left for another pod")
             ends_s.append(self.at_s)
         elif self.limit_s:
+            # The deadline has not started yet, so the first pod gets the whole limit.
             ends_s.append(now_s + self.limit_s)
         if self._job.deadline is not None:
             ends_s.append(self._job.deadline.timestamp())
@@ -74,7 +84,7 @@ class Deadline:
         return HandlerFailed(with_detail(summary, cause), permanent=True)
 
     def can_prevent_retry(self, error: HandlerFailed) -> bool:
-        """Return whether `final_error` must be asked about a failure."""
+        """Return whether the deadline has started and the error is retryable, so that `final_error` applies."""
         return self.at_s is not None and not error.permanent
 
     def final_error(self, error: HandlerFailed, backoff: types_pb2.Backoff) -> HandlerFailed:
@@ -89,6 +99,7 @@ class Deadline:
         return HandlerFailed(with_detail(summary, error.reason), permanent=True)
 
     def _shortest_delay_s(self, backoff: types_pb2.Backoff) -> float:
+        """Return the shortest backoff that jitter allows before the next attempt, or 0 if this is the last one."""
         if self._job.is_last:
             return 0
         is_exponential = backoff.kind != types_pb2.BACKOFF_KIND_FIXED

@@ -32,7 +32,7 @@ def render(
 ) -> dict[str, Any]:
     """Render the Job, without its workspace. Raises HandlerFailed."""
     _check_references(handler, job, payload, notes)
-    # The key of a loop's item is only its index, whereas a template's handler is named after its step.
+    # A template's handler is named TEMPLATE/STEP. Prefer that to the node's key, which is only an index in a loop.
     step = job.name.partition("/")[2] if handler.owner else job.node_key
     labels = {
         **attempt.relations(job.id, job.queue, job.group_id, job.scheduler),
@@ -59,9 +59,15 @@ def render(
 
 
 def _check_references(handler: Handler, job: Job, payload: bytes, notes: Notes) -> None:
-    """Warn of the references that stay as text, and fail if an edit added them during the run."""
+    """Warn of each reference in the pod that this run has no value for, and that therefore stays as text.
+
+    Raises:
+        HandlerFailed: These references have changed since the run started, so the step was edited.
+    """
     as_text = attempt.unreplaced(handler, payload)
-    if as_text and job.headers.get(pod_references.TEXT_HEADER) not in (None, pod_references.digest(as_text)):
+    # The header has a digest of the references that stayed as text when the run started. Older releases did not set it.
+    original_digest = job.headers.get(pod_references.TEXT_HEADER)
+    if as_text and original_digest is not None and original_digest != pod_references.digest(as_text):
         problem = f"the step was edited, and this run has no value for {', '.join(as_text)}"
         raise HandlerFailed(f"{problem}; start a new run", permanent=True)
     for reference in as_text:

@@ -101,13 +101,14 @@ def pool_owner(name: str, uid: str) -> dict[str, Any]:
 
 
 def with_queues(handlers: Sequence[Handler], pool_queues: tuple[str, ...]) -> list[Handler]:
-    """Return a pool's handlers with their queues listed.
+    """Return a pool's handlers, with default queues filled in for those that list none.
 
     Raises:
         Malformed: A handler names a queue that the pool does not have.
     """
-    # Version 0.2 imported CronJobs in this layout, where each handler is meant for one queue.
     known = set(pool_queues)
+    # A pool that version 0.2 imported from CronJobs has one queue per handler, named after it. There, each handler
+    # defaults to its own queue. In any other pool, it defaults to all of them.
     is_import = known == {scheduler_queue(handler.name) for handler in handlers}
     listed = []
     for handler in handlers:

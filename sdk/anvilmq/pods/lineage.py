@@ -25,17 +25,25 @@ class Reader(Protocol):
 
 
 async def fetch(app: Anvil, read: Reader, flow_id: str, job_id: str, since: float | None = None) -> Lineage:
-    """Return a step's lineage. It starts below the root if the token cannot read that far. Raises AnvilError."""
+    """Return the nodes from a flow's root down to the job `job_id`. Raises AnvilError.
+
+    If a node is missing or the token cannot read it, only the nodes below it are returned. `read` may reuse the result
+    of a call that started after `since`.
+    """
     nodes: list[GetFlowResponse] = []
     with contextlib.suppress(errors.PermissionDenied, errors.NotFound):
         while job_id:
             is_root = job_id == flow_id
-            # An older broker ignores node_only.
+            # An older broker ignores node_only, so the depth also limits the response.
             request = GetFlowRequest(job_id=job_id, depth=1, include_source=is_root, node_only=True)
             call = partial(app.client.call, GetFlowResponse, request)
-            # Reading the source can take a scan of the flow, and nothing that a step needs from the root changes.
-            nodes.insert(0, await read(("node", job_id), call, since=-math.inf if is_root and nodes else since))
-            job_id = next(iter(nodes[0].root.job.parent_ids), "")
+            # Reading the root's source can take a scan of the flow. Nothing that a step needs from the root changes,
+            # so a result of any age will do, unless the root is the job that was asked for.
+            accepts_any_age = is_root and bool(nodes)
+            node = await read(("node", job_id), call, since=-math.inf if accepts_any_age else since)
+            nodes.insert(0, node)
+            parent_ids = node.root.job.parent_ids
+            job_id = parent_ids[0] if parent_ids else ""
     return nodes
 
 

@@ -65,11 +65,12 @@ def message_limit(pod: Live) -> int:
 
 
 def failure(job_pods: Sequence[Live]) -> Failure:
-    """Explain why a Job failed."""
+    """Explain why a Job failed, from the last of its failed pods that has a reason or a non-zero exit code."""
     for pod in reversed(job_pods):
         if phase(pod) != "Failed":
             continue
-        subject, status = f"pod {pod['metadata']['name']}", pod["status"]
+        subject = f"pod {pod['metadata']['name']}"
+        status = pod["status"]
         # The kubelet gives a reason of its own when it stops or rejects a pod, for example for using too much disk.
         if status.get("reason"):
             return Failure(f"{subject} failed: {status['reason']}", status.get("message", ""))
@@ -77,9 +78,12 @@ def failure(job_pods: Sequence[Live]) -> Failure:
             ended = container_state(pod, name).get("terminated") or {}
             if ended.get("exitCode"):
                 summary = f"container {name} of {subject} {describe_exit(ended)}"
-                # The runtime writes the message of a container that could not start.
-                has_fields = ended.get("reason", "Error") in ("Error", "OOMKilled") and _writes_fields(pod, name)
-                return Failure(summary, "" if has_fields else ended.get("message", ""), ended["exitCode"])
+                # With resultFrom: Fields, the termination message holds a result and does not explain the failure.
+                # If the container could not start, however, the runtime has written its own explanation there.
+                has_started = ended.get("reason", "Error") in ("Error", "OOMKilled")
+                message_is_result = has_started and _writes_fields(pod, name)
+                detail = "" if message_is_result else ended.get("message", "")
+                return Failure(summary, detail, ended["exitCode"])
     return Failure("the pod failed without an exit code")
 
 

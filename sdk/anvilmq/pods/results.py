@@ -30,7 +30,7 @@ class Unusable(Exception):
 
 
 def warn_of_killed_processes(pod: Live, notes: Notes) -> None:
-    """Warn of each container that succeeded although it ran out of memory."""
+    """Warn of each container in which a process ran out of memory. The pod must have succeeded."""
     for container in pod_status.main_containers(pod):
         ended = pod_status.container_state(pod, container).get("terminated", {})
         if ended.get("reason") == "OOMKilled":
@@ -41,7 +41,10 @@ def warn_of_killed_processes(pod: Live, notes: Notes) -> None:
 
 
 def from_message(job: Job, pod: Live, container: str, source: str | None) -> object:
-    """Return the result in a container's termination message. Raises Unusable."""
+    """Return the result in a container's termination message. Raises Unusable.
+
+    `source` is the handler's `resultFrom`.
+    """
     message = _termination_message(pod, container)
     if source == "Fields":
         return _fields(pod["metadata"]["name"], message.decode())
@@ -51,8 +54,12 @@ def from_message(job: Job, pod: Live, container: str, source: str | None) -> obj
 
 
 def from_last_line(notes: Notes, pod: Live, line: bytes, longest_earlier: int, source: str | None) -> object:
-    """Return the result in the last line of a log, given the length of the longest line before it. Raises Unusable."""
+    """Return the result in the last line of a log. Raises Unusable.
+
+    `longest_earlier` is the length of the longest line before it, and `source` is the handler's `resultFrom`.
+    """
     name = pod["metadata"]["name"]
+    # The runtime stores a long line in chunks. After a full chunk, the last line may be only the rest of that line.
     may_be_split = longest_earlier >= _chunk_bytes(pod)
     result = _parse(name, line, may_be_split, as_text=source == "LastLineText")
     if not line:
@@ -66,8 +73,10 @@ def empty_log(pod: str) -> Unusable:
 
 
 def _termination_message(pod: Live, container: str) -> bytes:
+    """Return a container's termination message. Raises Unusable if Kubernetes may have truncated it."""
     message: bytes = pod_status.container_state(pod, container).get("terminated", {}).get("message", "").encode()
-    if len(message) >= (limit := pod_status.message_limit(pod)):
+    limit = pod_status.message_limit(pod)
+    if len(message) >= limit:
         raise Unusable(
             f"the termination message of pod {pod['metadata']['name']} reached the limit of {limit:,} bytes, at which "
             "Kubernetes truncates it; print the result instead, and set resultFrom: LastLine"
@@ -101,6 +110,10 @@ def _chunk_bytes(pod: Live) -> int:
 
 
 def _parse(pod: str, line: bytes, may_be_split: bool, *, as_text: bool) -> msgspec.Raw:
+    """Return the last line of a pod's log as JSON. Raises Unusable.
+
+    With `as_text`, the line becomes a JSON string. Otherwise it must be valid JSON already.
+    """
     subject = f"the last line of pod {pod}, {quote(line)},"
     too_long = f"{subject} exceeds {MAX_RESULT_BYTES:,} bytes as JSON; {STORE_ELSEWHERE}"
     if len(line) > MAX_RESULT_BYTES:
@@ -110,14 +123,19 @@ def _parse(pod: str, line: bytes, may_be_split: bool, *, as_text: bool) -> msgsp
         raise Unusable(f"{subject} may be the end of a long line that standard error interrupted; use LastLine")
     try:
         data = msgspec.json.encode(line.decode()) if as_text else line
+        # Decoding to Raw checks the syntax without building the value.
         result = msgspec.json.decode(data.decode(), type=msgspec.Raw).copy()
     except (msgspec.DecodeError, ValueError, RecursionError):
         remedy = "print the result last, and start the script with `exec 2>&1` to keep standard error in order"
         raise Unusable(f"{subject} is not {'UTF-8' if as_text else 'JSON'}; {remedy}") from None
-    if len(result) > MAX_RESULT_BYTES:
+    if len(result) > MAX_RESULT_BYTES:  # Quotes and escapes make text longer.
         raise Unusable(too_long)
     return result
 
 
 def quote(line: bytes) -> str:
-    return repr(line[:100].decode(errors="replace") + "…" * (len(line) > 100))
+    """Quote the first 100 bytes of a line for an error message."""
+    text = line[:100].decode(errors="replace")
+    if len(line) > 100:
+        text += "…"
+    return repr(text)

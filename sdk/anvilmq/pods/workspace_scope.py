@@ -51,37 +51,54 @@ class Scope(NamedTuple):
 async def find(
     find_template: Callable[[str], Awaitable[Live | None]], app: Anvil, handler: Handler, lineage: Lineage
 ) -> Scope:
-    """Return the scope of the last node of a complete lineage. Raises AnvilError, or the error of `find_template`."""
-    flow_id, scope_id, declarations = lineage[0].root.job.job_id, "", list[Declaration]()
+    """Return the part of a flow that shares a step's workspace. Raises AnvilError, or the error of `find_template`.
+
+    `lineage` must reach from the flow's root to the step. The search goes upwards from the step's parent and collects
+    each template's workspace. It ends at the first run with a private workspace, or else at the root.
+    """
+    flow_id = lineage[0].root.job.job_id
+    scope_id = ""  # It stays empty until the owner of the workspace is known.
+    declarations: list[Declaration] = []
     for node in reversed(lineage[:-1]):
-        node_id, name, given = node.root.job.job_id, node.template, node.parameters_json.encode()
-        if node_id != flow_id:
-            if node.root.step.kind != STEP_KIND_TEMPLATE:
-                continue
+        node_id = node.root.job.job_id
+        if node_id == flow_id:
+            template_name = node.template
+            parameters_json = node.parameters_json.encode()
+        elif node.root.step.kind == STEP_KIND_TEMPLATE:
             job = (await app.client.call(GetJobResponse, GetJobRequest(job_id=node_id))).job
-            name, given, record = node.root.step.template, job.data, parse_progress(job.progress_json)
-            # An edit of `private` must not move a node that already has files to another claim.
-            scope_id = scope_id or (record.scope or flow_id if record.workspace else "")
-        template = await find_template(name) if name else None
-        if template and (declaration := _declaration(handler, node_id, template, given)):
+            template_name = node.root.step.template
+            parameters_json = job.data
+            progress = parse_progress(job.progress_json)
+            # A run that has already used a claim keeps it, even if `private` has been edited since then.
+            if not scope_id and progress.workspace:
+                scope_id = progress.scope or flow_id
+        else:
+            continue  # Only the run of a template can declare a workspace.
+        template = await find_template(template_name) if template_name else None
+        declaration = _declaration(handler, node_id, template, parameters_json) if template else None
+        if declaration:
             declarations.insert(0, declaration)
-            scope_id = scope_id or (node_id if declaration.workspace.private else "")
+            if not scope_id and declaration.workspace.private:
+                scope_id = node_id
         if node_id == scope_id:
             break
     return Scope(scope_id or flow_id, declarations)
 
 
-def _declaration(handler: Handler, node_id: str, live: Live, given: bytes) -> Declaration | None:
-    spec = resources.parse(live["spec"], TemplateSpec)
-    # The handler has the revision that the run is pinned to.
-    workspace = (
-        handler.workspace if handler.owner and handler.owner.name == live["metadata"]["name"] else spec.workspace
-    )
+def _declaration(handler: Handler, node_id: str, template: Live, parameters_json: bytes) -> Declaration | None:
+    """Return a FlowTemplate's workspace with the run's parameters filled into its size, or None if it has none."""
+    spec = resources.parse(template["spec"], TemplateSpec)
+    workspace = spec.workspace
+    if handler.owner and handler.owner.name == template["metadata"]["name"]:
+        # The template may have been edited, whereas its handler has the revision that the run is pinned to.
+        workspace = handler.workspace
     if workspace is None:
         return None
     if not PARAMETER.search(workspace.size):
-        # Each pod gets here, and the parameters can hold every item of its loop.
-        return Declaration(node_id, workspace, live)
-    values = {param.name: param.default for param in spec.params} | msgspec.json.decode(given or b"{}")
+        # Avoid decoding the parameters for every pod, because they can be as large as all the items of a loop.
+        return Declaration(node_id, workspace, template)
+    defaults = {param.name: param.default for param in spec.params}
+    values = defaults | msgspec.json.decode(parameters_json or b"{}")
+    # A reference to an unknown parameter stays as it is.
     size = PARAMETER.sub(lambda match: str(values.get(match[1], match[0])), workspace.size)
-    return Declaration(node_id, replace(workspace, size=size), live)
+    return Declaration(node_id, replace(workspace, size=size), template)

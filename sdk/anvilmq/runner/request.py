@@ -72,7 +72,8 @@ class HttpHandler:
 
     async def run(self, job: Job, payload: bytes) -> object:
         """Send the request and return its result. Raises HandlerFailed or Release."""
-        body, is_secret = ResultBuffer(), callable(self._url)
+        body = ResultBuffer()
+        is_secret = callable(self._url)
         url = self._url if isinstance(self._url, str) else self._url()
         try:
             request = self._connect().request(
@@ -84,7 +85,10 @@ class HttpHandler:
                 proxy=proxy_for(url) if is_secret else self._proxy,
             )
             async with request as response:
-                while not body.is_truncated and (chunk := await response.content.read(1 << 16)):
+                while not body.is_truncated:
+                    chunk = await response.content.read(1 << 16)
+                    if not chunk:
+                        break
                     body.feed(chunk)
         except (aiohttp.ClientError, OSError, ValueError) as error:
             cause = type(error).__name__ if is_secret else _cause(error)
@@ -93,14 +97,15 @@ class HttpHandler:
         if 200 <= status < 300:
             return body.result(job)
         detail = "redirects are not followed" if 300 <= status < 400 else body.data[:2_000].decode(errors="replace")
-        secrets = [urlsplit(url).path.strip("/"), *urlsplit(url).query.split("&")] if is_secret else []
-        for part in sorted(filter(None, secrets), key=len, reverse=True):
-            detail = detail.replace(part, "…")  # A server's error page often repeats the path or the query.
+        if is_secret:
+            detail = _redact_url(detail, url)
         message = with_detail(f"{self._label} returned {status} {response.reason or ''}".rstrip(), detail)
         after_ms = _retry_after_ms(response.headers)
         if status == 429:
             raise Release(message, delay=await self._slow_down(job, after_ms))
-        is_temporary = status in self._retried or (status in (403, 409, 413) and after_ms is not None)
+        # These statuses are usually permanent, but a Retry-After header shows that the server expects another try.
+        invites_retry = status in (403, 409, 413) and after_ms is not None
+        is_temporary = status in self._retried or invites_retry
         raise HandlerFailed(message, permanent=not is_temporary, after_ms=after_ms if is_temporary else None)
 
     async def _slow_down(self, job: Job, after_ms: int | None) -> timedelta:
@@ -130,6 +135,16 @@ class HttpHandler:
                 max_field_size=_MAX_HEADER_BYTES,
             )
         return self._session
+
+
+def _redact_url(text: str, url: str) -> str:
+    """Hide the path and the query of a secret URL, which a server's error page often repeats."""
+    parts = urlsplit(url)
+    secrets = [parts.path.strip("/"), *parts.query.split("&")]
+    # Replace the longest first, because a shorter secret can be a part of it.
+    for secret in sorted(filter(None, secrets), key=len, reverse=True):
+        text = text.replace(secret, "…")
+    return text
 
 
 def _cause(error: Exception) -> str:

@@ -41,12 +41,15 @@ def headers_for(job: Job, method: str, own_headers: Mapping[str, str]) -> dict[s
         **details.headers(job),
     }
     # Names are case-insensitive, so keep only the last spelling of each.
-    return dict({name.lower(): (name, value) for name, value in headers.items()}.values())
+    by_lower_name = {name.lower(): (name, value) for name, value in headers.items()}
+    return dict(by_lower_name.values())
 
 
 def body_for(job: Job, method: str, payload: bytes) -> bytes | None:
     """Return the body of a job's request, or None if it has none."""
     if method == "GET":
         return None
+    if payload:
+        return payload
     # Strict servers reject an empty body that claims to be JSON.
-    return payload or (b"{}" if "json" in job.content_type else b"")
+    return b"{}" if "json" in job.content_type else b""

@@ -77,13 +77,15 @@ class ActionPages:
         """Process the next page. A failed call is not retried, because its counts would be lost."""
         call, count_field = _RPCS[type(self._request)]
         response = await call(admin, self._request)
-        self._request.page_token, self.more = response.next_page_token, response.more
+        self._request.page_token = response.next_page_token
+        self.more = response.more
+        # Each type of response has only some of these fields.
         self.result = ActionResult(
-            self.result.changed + getattr(response, count_field),
-            self.result.signalled + getattr(response, "signalled_count", 0),
-            self.result.skipped + getattr(response, "skipped_count", 0),
-            {**getattr(response, "skip_reasons", {}), **self.result.skip_reasons},
-            [*self.result.compensated, *getattr(response, "compensated_job_ids", ())],
-            [*self.result.handled, *getattr(response, "handled_job_ids", ())],
-            list(dict.fromkeys([*self.result.warnings, *getattr(response, "warnings", ())])),
+            changed=self.result.changed + getattr(response, count_field),
+            signalled=self.result.signalled + getattr(response, "signalled_count", 0),
+            skipped=self.result.skipped + getattr(response, "skipped_count", 0),
+            skip_reasons={**getattr(response, "skip_reasons", {}), **self.result.skip_reasons},
+            compensated=[*self.result.compensated, *getattr(response, "compensated_job_ids", ())],
+            handled=[*self.result.handled, *getattr(response, "handled_job_ids", ())],
+            warnings=list(dict.fromkeys([*self.result.warnings, *getattr(response, "warnings", ())])),
         )

@@ -63,7 +63,7 @@ async def plan(
         raise InvalidOption("start", f"must be in the past, got {start.isoformat()}")
     if end is not None and end_ms <= start_ms:
         raise InvalidOption("end", f"is exclusive and must be later than {start.isoformat()}, got {end.isoformat()}")
-    # The broker reads 0 as the current time.
+    # `after_at_ms` is exclusive, so subtract 1. It must stay above 0, which the broker reads as the current time.
     request = pb.PreviewScheduleRequest(schedule=schedule, after_at_ms=max(start_ms - 1, 1), count=_PREVIEW_PAGE_SIZE)
     # Backfilled runs do not count toward the run limit.
     request.schedule.ClearField("limit")

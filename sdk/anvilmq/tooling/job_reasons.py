@@ -125,7 +125,10 @@ def uncounted_runs(count: int) -> str:
 
 
 def describe_slot_wait(wait: types.WaitInfo, holder_name: str = "") -> str:
-    """Give a run's place in line for a slot, and the holder if the caller may know it. A name replaces its ID."""
+    """Describe a run's place in line for a concurrency slot, and the run that holds the slot.
+
+    The holder is shown as `holder_name`, or else by its ID. It is omitted if the broker has not disclosed it.
+    """
     place = f"number {wait.jobs_ahead + 1}" if wait.jobs_ahead < 1_000 else "behind 1000 or more"
     holder = f", held by {holder_name or wait.holder_job_id}" if wait.holder_job_id else ""
     return f"waiting for a concurrency slot ({place} in line{holder})"

@@ -16,7 +16,9 @@ if TYPE_CHECKING:
 
 
 async def check_retry(admin: Admin, job_id: str, *, retry_from: str) -> None:
-    """Raise FailedPrecondition if a retry repeats only some users of a deleted workspace. The runner would fail them.
+    """Raise FailedPrecondition if retrying from a step would need files from a deleted workspace.
+
+    That is the case if the retry repeats some of the steps that used the workspace, but not all of them.
 
     Args:
         admin: The connection to the broker.
@@ -27,31 +29,38 @@ async def check_retry(admin: Admin, job_id: str, *, retry_from: str) -> None:
 
 
 async def check(admin: Admin, request: RetryFlowRequest | RetryJobRequest, *, retry_from: str) -> None:
-    """Like `check_retry`, for any retry of a flow or a job."""
+    """Raise FailedPrecondition if a retry repeats some, but not all, of the steps that used a deleted workspace.
+
+    The repeated steps would lack the files of the others. The error suggests a step to retry from, after the words in
+    `retry_from`.
+    """
     is_job = isinstance(request, RetryJobRequest)
     target = request.job_id if isinstance(request, RetryJobRequest) else request.flow_id
     # The retry must not depend on these reads, which an old broker or a limited token may refuse.
     try:
         repeated = await _completed_steps_in_plan(admin, request)
-        can_repeat_users = is_job if repeated is None else bool(repeated)
-        if not can_repeat_users:
-            return
+        if repeated is None and not is_job:
+            return  # Without a plan, the repeated steps can be guessed only for the retry of a job.
+        if repeated == set():
+            return  # The retry repeats no completed step.
         root = (await admin.get_flow(flow_steps.whole_flow(target))).root
-        workspaces = await _deleted_workspaces(admin, root)
+        users_by_workspace = await _deleted_workspaces(admin, root)
     except errors.CallError:
         return
     steps = list(flow_steps.descendants(root))
     step = next((step for step in steps if step.job.job_id == target), None)
     if repeated is None:
-        repeated = _repeated(root, [*step.parents, step.name]) if step else set()
-    lacking = [users for users in workspaces if users & repeated and users - repeated]
-    if not lacking:
+        repeated = _guess_repeated(root, [*step.parents, step.name]) if step else set()
+    partly_repeated = [users for users in users_by_workspace if users & repeated and users - repeated]
+    if not partly_repeated:
         return
-    needed = set[str]().union(*lacking)
-    first = next((other for other in reversed(steps) if needed <= _repeated(root, [*other.parents, other.name])), None)
+    needed = set[str]().union(*partly_repeated)
+    # Suggest the last step whose retry would repeat all of those jobs, and so recreate the files.
+    sufficient = (other for other in reversed(steps) if needed <= _guess_repeated(root, [*other.parents, other.name]))
+    suggested = next(sufficient, None)
     subject = f"the retry of {step.path!r}" if step else "the retry"
     problem = f"{subject} needs files from a workspace that was deleted when its run succeeded"
-    remedy = f"start a new run, or {retry_from} {first.path}" if first else "start a new run"
+    remedy = f"start a new run, or {retry_from} {suggested.path}" if suggested else "start a new run"
     raise errors.FailedPrecondition(f"{problem}; {remedy}")
 
 
@@ -63,11 +72,15 @@ async def _completed_steps_in_plan(admin: Admin, request: RetryFlowRequest | Ret
         return None
     if plan.truncated:
         return None
+    # The root has no path, and a step that the retry marks as done does not run.
     return {step.job_id for step in plan.steps if step.path and not step.done and retry_plans.has_completed(step)}
 
 
 async def _deleted_workspaces(admin: Admin, root: FlowTree) -> list[set[str]]:
-    """Return the IDs of the jobs that used each workspace whose run has completed."""
+    """Return one set for each deleted workspace in a flow, with the IDs of the completed jobs that used it.
+
+    A workspace is deleted when its owner, which is the flow or a nested run, completes.
+    """
     flow_id = root.job.job_id
     users: defaultdict[str, set[str]] = defaultdict(set)
     completed: set[str] = set()
@@ -77,24 +90,30 @@ async def _deleted_workspaces(admin: Admin, root: FlowTree) -> list[set[str]]:
         for job in page.jobs:
             completed.add(job.job_id)
             if not job.jobless:
+                # A job without a workspace gets the owner "", which the last line leaves out.
                 users[pod_progress.workspace_owner(job.progress_json, flow_id)].add(job.job_id)
     return [jobs for owner, jobs in users.items() if owner in completed]
 
 
-def _repeated(graph: FlowTree, path: list[str]) -> set[str]:
-    """Guess a retry's plan: the IDs of a step, the steps after it in each enclosing graph, and the jobs below them."""
+def _guess_repeated(graph: FlowTree, path: list[str]) -> set[str]:
+    """Return the IDs of the jobs that a retry from one step would probably repeat, without asking the broker.
+
+    `path` has the names that lead from `graph` down to the step, and is empty for `graph` itself. The result covers the
+    step, the steps after it in each enclosing graph, and all of their descendants.
+    """
     if not path:
         return {node.job.job_id for node in proto_values.walk(graph)}
     step = next((child for child in graph.children if child.job.node_key == path[0]), None)
     if step is None:
         return set()
-    jobs = _repeated(step, path[1:])
+    jobs = _guess_repeated(step, path[1:])
     if not flow_steps.is_graph(graph):
-        return jobs
-    names = {path[0]}
+        return jobs  # The children of a loop or a tree do not depend on each other.
+    repeated_names = {path[0]}
     for later in flow_steps.in_running_order(graph):
+        # Repeating an ordinary step also repeats all of the clean-up steps.
         cleans_up_again = later.node.step.cleanup and not step.step.cleanup
-        if cleans_up_again or names.intersection(later.node.step.depends_on):
-            names.add(later.name)
-            jobs |= _repeated(later.node, [])
+        if cleans_up_again or repeated_names.intersection(later.node.step.depends_on):
+            repeated_names.add(later.name)
+            jobs |= _guess_repeated(later.node, path=[])
     return jobs

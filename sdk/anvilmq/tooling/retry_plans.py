@@ -26,6 +26,7 @@ async def fetch(admin: Admin, request: RetryFlowRequest | RetryJobRequest) -> Pl
 def set_done(request: RetryFlowRequest, steps: Sequence[str]) -> None:
     """Name the steps to mark as done. A single one uses the field that older brokers also know."""
     distinct = list(dict.fromkeys(steps))
+    # An empty name goes into the list, because an empty `done_step` would mean that no step was named.
     if len(distinct) == 1 and distinct[0]:
         request.done_step = distinct[0]
     else:
@@ -34,20 +35,26 @@ def set_done(request: RetryFlowRequest, steps: Sequence[str]) -> None:
 
 def steps_to_run(plan: PlanRetryResponse) -> list[PlannedStep]:
     """Return the steps that will run, without the graphs and loops that only contain other steps of the plan."""
+    # A path such as "each.2" shows that the step "each" contains another. A jobless step has no handler of its own.
     containers = {step.path.rpartition(".")[0] for step in plan.steps}
     return [step for step in plan.steps if not step.done and not (step.jobless and step.path in containers)]
 
 
 def has_completed(step: PlannedStep) -> bool:
+    """Return whether a step had completed before the retry, so that running it repeats finished work."""
     return step.state == types.JOB_STATE_COMPLETED
 
 
 def name_of(step: PlannedStep) -> str:
+    """Return the path of a step, or the job name for a root or a single job, which has no path."""
     return step.path or step.name
 
 
 def list_names(names: Sequence[str], total: int = 0) -> str:
-    """Join the first names, and count the rest. `total` is their number, if `names` is already incomplete."""
+    """Join the first few names, and end with "and N more" if there are others.
+
+    Pass the full count as `total` if `names` is itself only a part of the list.
+    """
     shown = names[:_MAX_NAMES]
     hidden = max(total, len(names)) - len(shown)
     return ", ".join(shown) + (f" and {hidden:,} more" if hidden else "")

@@ -34,7 +34,8 @@ def to_request_ms(at: date | None, time_zone: str) -> int:
     try:
         _zone("time_zone", time_zone)
     except InvalidOption:
-        # A machine without any zone data can still convert a time that has an offset.
+        # If this machine has zone data, the name is wrong. If it has none, continue, because a time with a UTC offset
+        # needs no zone, and `to_ms` reports the missing data for any other.
         if available_timezones():
             problem = f"unknown time zone {time_zone!r}; use an IANA name, such as Europe/Berlin"
             raise InvalidOption("time_zone", problem) from None
@@ -67,13 +68,18 @@ def by_flow(flows: Iterable[FlowSummary]) -> dict[str, str]:
 
 
 def to_ms(option: str, moment: date, zone_name: str) -> int:
-    """Convert to Unix milliseconds. A date, or a time without an offset, is in the named zone. Raises InvalidOption."""
+    """Convert a date or a datetime to Unix milliseconds. A date, or a time without an offset, is in the named zone.
+
+    Raises:
+        InvalidOption: The zone is unknown, or a clock change makes the time ambiguous. The error names `option`.
+    """
     if not isinstance(moment, datetime):
         # If a clock change skips or repeats midnight, this still resolves to the first moment of the day.
         return unix_ms(datetime.combine(moment, time.min, _zone(option, zone_name)))
     if moment.tzinfo is not None:
         return unix_ms(moment)
     local = moment.replace(tzinfo=_zone(option, zone_name))
+    # The two folds have different offsets only for a time that a clock change skips or repeats.
     if local.replace(fold=0).utcoffset() != local.replace(fold=1).utcoffset():
         raise InvalidOption(
             option,
@@ -84,6 +90,7 @@ def to_ms(option: str, moment: date, zone_name: str) -> int:
 
 
 def _zone(option: str, name: str) -> tzinfo:
+    """Return the named IANA time zone, or UTC for "". Raises InvalidOption for `option` if it is unknown here."""
     if name in {"", "UTC", "Etc/UTC"}:
         return UTC
     try:
@@ -95,5 +102,5 @@ def _zone(option: str, name: str) -> tzinfo:
 
 
 def unix_ms(moment: datetime) -> int:
-    """Convert a time that has a UTC offset."""
+    """Convert a datetime that has a UTC offset to Unix milliseconds."""
     return round((moment - _EPOCH) / timedelta(milliseconds=1))

@@ -14,11 +14,11 @@ _REAL_LIMIT: Final = "make the whole image a reference, and list each tag or dig
 
 
 def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
-    """Yield the warnings for a valid template."""
+    """Yield a warning wherever a run can choose an image version that `allowedNames.images` appears to forbid."""
     entries = spec.allowed_names.get("images")
     if not entries:
         return
-    uses_list = False
+    list_is_enforced = False
     for field, step in spec.steps_by_field.items():
         if step.job is None or step.job.pod is None:
             continue
@@ -28,17 +28,21 @@ def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
                 continue
             tagged = pod_references.TAGGED_IMAGE.fullmatch(slot.text)
             if tagged is None:
-                uses_list = True
-            elif not _allows_every_version(tagged[1], entries):
+                # The repository is not fixed, so the runner checks the whole image against the list.
+                list_is_enforced = True
+                continue
+            repository = tagged[1]
+            if not _allows_every_version(repository, entries):
                 yield (
                     f"{field}.job.pod{slot.field}: allowedNames.images does not apply to a reference in only the tag "
-                    f"or digest, so a run can choose any version of {tagged[1]}; to limit the version, {_REAL_LIMIT}"
+                    f"or digest, so a run can choose any version of {repository}; to limit the version, {_REAL_LIMIT}"
                 )
-    if uses_list:
+    if list_is_enforced:
         yield from _open_tags(entries)
 
 
 def _open_tags(entries: Sequence[str]) -> Iterator[str]:
+    """Warn of each entry such as `example.com/app:v1.*`, whose wildcard also matches an appended digest."""
     for index, entry in enumerate(entries):
         if _OPEN_TAG.fullmatch(entry):
             yield (
@@ -48,5 +52,6 @@ def _open_tags(entries: Sequence[str]) -> Iterator[str]:
 
 
 def _allows_every_version(repository: str, entries: Sequence[str]) -> bool:
-    # No tag can contain this character, so only a wildcard for the whole tag matches it.
+    """Return whether an entry allows any tag of a repository, as `example.com/app:*` does."""
+    # No real tag contains "?", so only a wildcard for the whole tag matches this image.
     return allowed_names.is_listed(f"{repository}:?", entries)

@@ -13,7 +13,7 @@ _SUBSCRIPT: Final = re.compile(r"\[(\*|\d+)\]")
 
 
 def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
-    """Yield the warnings for a valid template."""
+    """Warn of references in parameter defaults, of constant conditions, and of Tekton's `[0]` in references."""
     for index, param in enumerate(spec.params):
         for field, reference in _own_references(param.default, f"params[{index}].default"):
             yield (
@@ -34,11 +34,12 @@ def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
 
 
 def _condition_warnings(when: specs.When, field: str) -> Iterator[str]:
+    """Warn of a condition that is the same in every run, or whose references do not work as they are written."""
     for name, parts in (("all", when.all), ("any", when.any)):
         for index, part in enumerate(parts):
             yield from _condition_warnings(part, f"{field}.{name}[{index}]")
     if when.all or when.any:
-        return
+        return  # It only combines other conditions, and has no comparison of its own.
     operands = {"value": when.value, "greaterThan": when.greater_than, "lessThan": when.less_than}
     yield from _subscripts(operands, field)
     texts = [text for _, text in strings.with_fields(operands)]
@@ -52,14 +53,16 @@ def _condition_warnings(when: specs.When, field: str) -> Iterator[str]:
 
 
 def _subscripts(value: Any, field: str) -> Iterator[str]:
-    """Warn of Tekton's subscripts in one of our references, where they would be part of a field's name."""
+    """Warn of Tekton's `[0]` or `[*]` in an AnvilMQ reference, where it would be part of a field's name."""
     for where, reference in _own_references(value, field):
         if _SUBSCRIPT.search(reference):
+            # `files[0]` becomes `files.0`, and `files[*]` becomes `files`.
             corrected = _SUBSCRIPT.sub(lambda match: "" if match[1] == "*" else f".{match[1]}", reference)
             yield f"{where}: the brackets in {reference} are read as part of a field's name; write {corrected}"
 
 
 def _own_references(value: Any, field: str) -> Iterator[tuple[str, str]]:
+    """Yield the path and the text of each AnvilMQ reference in a value, unless it is also Tekton's syntax."""
     for where, text in strings.with_fields(value, field):
         for name in references.names_in(text):
             if pod_references.is_valid(name) and not foreign_references.found_in(f"$({name})"):

@@ -25,9 +25,12 @@ def warnings(outer: Outline, templates: Mapping[str, Outline]) -> list[str]:
 
 
 def _nested_keys(outer: Outline, templates: Mapping[str, Outline]) -> Iterator[tuple[str, str]]:
-    """Yield the nested templates that share the outer one's name, with their keys in terms of its parameters."""
+    """Yield the name and concurrency key of each nested template that has the outer one's `concurrency.name`.
+
+    Each key is rewritten with the arguments that lead to it, so that it can be compared with the outer template's key.
+    """
     pending = list(outer.calls)
-    # Templates that are not valid yet can form a cycle.
+    # The loop is bounded because invalid templates can run each other in a cycle.
     for _ in range(_MAX_VISITS):
         if not pending:
             return
@@ -42,5 +45,8 @@ def _nested_keys(outer: Outline, templates: Mapping[str, Outline]) -> Iterator[t
 
 
 def _with_arguments(text: Any, arguments: Mapping[str, Any]) -> str:
-    """Replace the parameters in a text. One that was not passed gets a value that no key can have."""
+    """Replace each `$(params.NAME)` in a text with the argument of that name.
+
+    A parameter without an argument becomes a NUL character, so that the result equals no real concurrency key.
+    """
     return PARAMETER.sub(lambda match: str(arguments.get(match[1], "\0")), str(text))

@@ -11,7 +11,10 @@ from anvilmq_common.references import Reference
 
 
 def warnings(spec: specs.TemplateSpec, pod_values: Mapping[str, Mapping[str, str]]) -> Iterator[str]:
-    """Yield the warnings for a valid template. `pod_values` has the references in each step's pod."""
+    """Warn of the steps that a missing result would skip unexpectedly.
+
+    `pod_values` has the references in each step's pod, by the step's name.
+    """
     links = {step.name: _links(step, pod_values.get(step.name)) for step in spec.steps_by_field.values()}
     yield from _bypassed_steps(spec, links)
     may_lack_result = _may_lack_result(spec, links)
@@ -19,13 +22,16 @@ def warnings(spec: specs.TemplateSpec, pod_values: Mapping[str, Mapping[str, str
         if step.when is None or len(step.when.any) < 2:
             continue
         handles_failure = step.run_if in ("Failed", "Finished") or field.startswith("finally")
-        doubtful = set(links) if handles_failure else may_lack_result
+        # A step that handles failure also runs in a failed run, where any other step can lack a result.
+        uncertain = set(links) if handles_failure else may_lack_result
+        # Without a result that its input needs, the step could not run whatever its condition says.
         needed_anyway = _required(_input_references(step, pod_values.get(step.name)))
-        yield from _overruled_conditions(field, step.name, step.when.any, doubtful - needed_anyway)
+        yield from _overruled_conditions(field, step.name, step.when.any, uncertain - needed_anyway)
 
 
 def _bypassed_steps(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links]) -> Iterator[str]:
-    ordinary = [links[step.name] for step in spec.steps]
+    """Warn if the failure of an optional step skips a step that reads its result, while a later step still runs."""
+    ordinary = [links[step.name] for step in spec.steps]  # This omits the clean-up steps.
     optional_steps = {step.name for step in spec.steps if step.optional}
     for index, reader in enumerate(ordinary):
         for optional in sorted(reader.required & optional_steps):
@@ -38,12 +44,16 @@ def _bypassed_steps(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links
                 yield f"steps[{index}]: {problem}; {bypasses.remedy(optional)}"
 
 
-def _overruled_conditions(field: str, name: str, choices: list[specs.When], doubtful: set[str]) -> Iterator[str]:
-    """Warn of a condition in `any` whose missing result would stop a step, although another condition is met."""
+def _overruled_conditions(field: str, name: str, choices: list[specs.When], uncertain: set[str]) -> Iterator[str]:
+    """Warn if a missing result in one condition of `when.any` would skip the step although another condition is met.
+
+    `uncertain` names the steps that may have no result.
+    """
     required = [_required(_condition_references(choice)) for choice in choices]
+    # If every condition needs a result, none of them could be met without it.
     needed_by_all = set.intersection(*required)
     for index, needed in enumerate(required):
-        for other in sorted(needed & doubtful - needed_by_all):
+        for other in sorted(needed & (uncertain - needed_by_all)):
             yield (
                 f"{field}.when.any[{index}]: if step {other!r} does not complete, step {name!r} does not run, "
                 f"even if another condition is met; write $(steps.{other}.result?) to get null instead"
@@ -53,6 +63,7 @@ def _overruled_conditions(field: str, name: str, choices: list[specs.When], doub
 def _may_lack_result(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links]) -> set[str]:
     """Return the steps that can end without a result in a run that succeeds."""
     names = {step.name for step in spec.steps if step.when or step.optional or step.run_if == "Failed"}
+    # A step that requires one of those results is skipped in turn, so repeat until no step is added.
     while True:
         more = {name for name, step in links.items() if step.required & names} - names
         if not more:
@@ -61,6 +72,7 @@ def _may_lack_result(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Link
 
 
 def _links(step: specs.Step, pod_values: Mapping[str, str] | None) -> bypasses.Links:
+    """Summarize how a step depends on others, through `dependsOn`, its condition and its input."""
     tested = _condition_references(step.when) if step.when else []
     used = [*tested, *_input_references(step, pod_values)]
     return bypasses.Links(
@@ -73,12 +85,14 @@ def _links(step: specs.Step, pod_values: Mapping[str, str] | None) -> bypasses.L
 
 
 def _input_references(step: specs.Step, pod_values: Mapping[str, str] | None) -> list[Reference]:
+    """Return the references to other steps in a step's data, template parameters, `forEach` and pod."""
     data = pod_references.data_of(step.job) if step.job else None
     params = step.template.params if step.template else None
     return _references_in([data, params, step.for_each, pod_values])
 
 
 def _condition_references(when: specs.When) -> list[Reference]:
+    """Return the references to other steps in a condition and in the members of its `all` or `any`."""
     comparisons = [when, *when.all, *when.any]
     return _references_in([[one.value, one.greater_than, one.less_than] for one in comparisons])
 
@@ -90,4 +104,5 @@ def _references_in(value: Any) -> list[Reference]:
 
 
 def _required(used: list[Reference]) -> set[str]:
+    """Return the steps whose results these references need. A reference that is written `result?` needs none."""
     return {reference.step for reference in used if reference.part == "result" and not reference.optional}
