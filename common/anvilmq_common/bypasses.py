@@ -28,30 +28,33 @@ class Links(NamedTuple):
 
 
 def step_after_skip(steps: Sequence[Links], optional: str, reader: Links) -> str | None:
-    """Return a step that still runs although the failure of the step `optional` has skipped `reader`, or None.
+    """Return the name of a step that still runs after `reader` is skipped, or None if there is no such step.
 
-    `steps` omits the clean-up steps, which run in any case. A step whose condition tests one of the affected steps has
-    been written with this case in mind, so it does not count.
+    `reader` is skipped if it needs the result of the step named `optional`, and that step fails. `steps` omits the
+    clean-up steps, which run in any case. A step whose condition tests one of the affected steps has been written with
+    this case in mind, so it does not count.
     """
     if optional not in reader.required or optional in reader.tested:
         return None
     skipped = _skipped_with(steps, reader.name)
     for step in steps:
+        # Ignore a step that is skipped as well, or that is meant to run after a failure.
         if step.name in skipped or optional in step.required or not step.needs_success:
             continue
         is_deliberate = optional in step.tested or not skipped.isdisjoint(step.tested)
-        if not skipped.isdisjoint(step.dependencies) and not is_deliberate:
+        follows_skipped_step = not skipped.isdisjoint(step.dependencies)
+        if follows_skipped_step and not is_deliberate:
             return step.name
     return None
 
 
 def remedy(optional: str) -> str:
-    """Say how to keep a step from being bypassed."""
+    """Return the advice for a warning that the failure of the step named `optional` skips another step."""
     return f"remove optional from step {optional!r}, or write $(steps.{optional}.result?) and handle null"
 
 
 def _skipped_with(steps: Sequence[Links], name: str) -> set[str]:
-    """Return a step, and the steps that cannot run without its result."""
+    """Return `name` and the names of all steps that need its result, directly or through other steps."""
     skipped = {name}
     while True:
         more = {step.name for step in steps if not skipped.isdisjoint(step.required)} - skipped

@@ -37,9 +37,9 @@ def run() -> int:
         structlog.get_logger("anvilmq.app").warning("settings_warning", text=text)
     # On Kubernetes, exit instead of waiting for disk space. The reason then appears in the Broker resource's status,
     # and the kubelet restarts the container.
-    supervisor = Supervisor(
-        settings, app_settings.runtime_dirs(), waits_for_space=not (settings.namespace and TERMINATION_LOG.exists())
-    )
+    runtime_dirs = app_settings.runtime_dirs()
+    is_on_kubernetes = bool(settings.namespace) and TERMINATION_LOG.exists()
+    supervisor = Supervisor(settings, runtime_dirs, waits_for_space=not is_on_kubernetes)
     try:
         code = asyncio.run(supervisor.run())
     except AddressTaken as taken:

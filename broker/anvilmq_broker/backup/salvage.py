@@ -133,8 +133,13 @@ def _warnings(damaged: list[str], ignored_commits: int, lost: list[LostJob], sus
 def _copy_tables(
     db: SqliteDatabase, connection: StdlibConnection, source: Path, now_ms: int, on_progress: OnProgress
 ) -> list[str]:
-    """Fill the new database, and return the damaged tables. The jobs that have lost rows are put in the table `lost`."""
-    run, steps = connection.execute, migrations.load("sqlite")
+    """Copy the readable rows of `source` into the new database, and return the names of the damaged tables.
+
+    Two temporary tables record the damage. `lost` has the jobs that may have lost a row in another table, and
+    `unreadable` has the jobs whose own rows are gone.
+    """
+    run = connection.execute
+    steps = migrations.load("sqlite")
     # Without this, SQLite refuses a file that is shorter than its header says.
     run("PRAGMA writable_schema = ON")
     try:
@@ -146,21 +151,26 @@ def _copy_tables(
     migrations.check_version(version, steps[-1].version)
     for statement in ("PRAGMA main.synchronous = OFF", "PRAGMA foreign_keys = OFF", "PRAGMA cell_size_check = ON"):
         run(statement)
+    # Copy at the source's schema version, so that the columns match. The later migrations run at the end.
     migrations.migrate(db, steps[: max(version, 1)])
     run("DELETE FROM main.engine")
     run("CREATE TEMP TABLE lost (id INTEGER PRIMARY KEY)")
     run("CREATE TEMP TABLE unreadable (id INTEGER PRIMARY KEY, queue_id, state)")
-    gaps = {}
-    copied_bytes, total_bytes = 0, source.stat().st_size
+    gaps = {}  # By damaged table, the ranges of row IDs that may have lost rows.
+    copied_bytes = 0
+    total_bytes = source.stat().st_size
     for table in SqliteTables(db).discover():
         on_progress(Progress("reading", min(copied_bytes, total_bytes), total_bytes))
         if (table_gaps := damaged_tables.copy(connection, table)) is not None:
             gaps[table.name] = table_gaps
         copied_bytes, _ = maintenance.page_usage(db.connection)
+
+    # In these tables, a row ID is a job's number, so the gaps identify the affected jobs.
     for name in gaps.keys() & KEYED_BY_JOB:
         for gap in gaps[name]:
             jobs = f"SELECT id FROM main.jobs WHERE id BETWEEN ? AND ? AND {KEYED_BY_JOB[name]}"
             run(f"INSERT OR IGNORE INTO lost {jobs}", (gap[0], gap[-1]))
+    # In these tables, an index still shows which job each missing row belonged to.
     for name in gaps.keys() & OWNER_COLUMNS:
         try:
             run(f"INSERT OR IGNORE INTO lost {damaged_tables.missing_keys(connection, name, OWNER_COLUMNS[name])}")
@@ -175,6 +185,8 @@ def _copy_tables(
         with suppress(Corrupt):
             jobs = damaged_tables.missing_keys(db.connection, "jobs", "id, queue_id, state", "jobs_by_state")
             run(f"INSERT OR IGNORE INTO unreadable {jobs}")
+
+    # Queues and groups that may have lost their settings are paused, so that no job runs with the wrong ones.
     if "queues" in gaps:
         queues = damaged_tables.missing_keys(db.connection, "queues", "rowid, name, ?1, ?1, 'its settings were lost'")
         run(f"INSERT OR REPLACE INTO main.queues (id, name, created_ms, paused_at, paused_reason) {queues}", (now_ms,))
@@ -186,6 +198,8 @@ def _copy_tables(
             f"{pause} SELECT queue_id, group_id, ? FROM main.jobs WHERE {_UNFINISHED} AND group_id IS NOT NULL",
             (now_ms,),
         )
+
+    # If the engine's only row was unreadable, give it the initial counters of a new database.
     run("INSERT OR IGNORE INTO main.engine VALUES (1, 0, 0, ?, 1, -1, 1)", (now_ms,))
     run("DETACH damaged")
     run("PRAGMA writable_schema = OFF")
@@ -194,7 +208,10 @@ def _copy_tables(
 
 
 def _lose_limited_runs(connection: StdlibConnection) -> None:
-    """Give up the runs that may have held or awaited a slot. They have a limit, and their flows have unfinished jobs."""
+    """Add the runs that may have held or awaited a concurrency slot to the table `lost`.
+
+    These are the runs that have a concurrency limit, in flows that have unfinished jobs.
+    """
     owners = connection.execute(
         "SELECT j.id, s.definition FROM main.jobs AS j JOIN main.graph_steps AS s ON s.job_id = j.id "
         f"WHERE j.traits & {schema.SQL_CONSTANTS['FLAG_OWNER']} "
@@ -204,7 +221,7 @@ def _lose_limited_runs(connection: StdlibConnection) -> None:
         try:
             step = msgspec.msgpack.decode(definition, type=NewNode).step
         except msgspec.DecodeError:
-            step = None
+            step = None  # The definition is unreadable, so assume that it had a limit.
         if step is None or step.concurrency is not None:
             connection.execute("INSERT OR IGNORE INTO lost VALUES (?)", (number,))
 

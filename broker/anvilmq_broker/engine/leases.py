@@ -143,7 +143,7 @@ class Leases:
         self._timeouts.set(token, at_ms)
 
     def await_stop(self, lease: Lease, until_ms: float) -> None:
-        """Keep the lease of an attempt that has timed out until this time, although its worker no longer renews it."""
+        """Keep the lease of a timed-out attempt until `until_ms`, so that its handler has time to stop."""
         lease.is_stopping = True
         lease.expires_ms = until_ms
         self.set_timeout(lease.token, until_ms)
@@ -177,6 +177,7 @@ class Leases:
         if lease is None or lease.number != ref.number:
             return None
         if lease.is_stopping:
+            # The attempt has timed out, and renewals must not extend the time that its handler has to stop.
             return lease
         lease.expires_ms = now_ms + lease.lease_ms
         if worker_id and worker_id != lease.worker_id:

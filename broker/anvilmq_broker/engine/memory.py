@@ -174,28 +174,33 @@ class Memory:
 
     def reap(self, iteration: Iteration) -> Reap | None:
         """Return a command that handles expired leases, timeouts and undelivered jobs, if there are any."""
-        undelivered, self._undelivered = self._undelivered, []
+        undelivered = self._undelivered
+        self._undelivered = []
         # The engine may have been frozen since it last read from the gateways, so ignore the time since then.
-        mono = iteration.started_ms
+        monotonic_ms = iteration.started_ms
         if self.probes is not None:
-            mono = self.probes.confirmed_ms(self.leases.next_ms(), mono)
-        expired, timed_out = self.leases.pop_expired(mono, MAX_REAPED), self.leases.pop_timed_out(mono, MAX_REAPED)
+            # A frozen gateway cannot forward renewals, so use the last time at which every gateway was running.
+            monotonic_ms = self.probes.confirmed_ms(self.leases.next_ms(), monotonic_ms)
+        expired = self.leases.pop_expired(monotonic_ms, MAX_REAPED)
+        timed_out = self.leases.pop_timed_out(monotonic_ms, MAX_REAPED)
         if not (expired or timed_out or undelivered or self._expiries.deadlines or self._parked.deadlines):
             return None
         # Each stalled job is requeued at the front of its priority class, so the oldest must be processed last.
         expired.sort(key=lambda lease: -lease.number)
         for lease in expired:
-            if lease.overdue_ms <= lease.expires_ms:
+            timeout_came_first = lease.overdue_ms <= lease.expires_ms
+            if timeout_came_first:
                 # A healthy worker stops renewing at the timeout. The lease can then expire if an outage postponed the
                 # timeout, or while the broker waits for the handler to stop.
                 timed_out.append(lease)
             else:
                 self.sessions.mark_unresponsive(lease)
-        overdue = [] if self.restore_held_at_ms else self._expiries.pop_due(iteration.now_ms, MAX_REAPED)
+        # These are jobs that did not start before their expiry time. None expires during a restore hold.
+        expired_jobs = [] if self.restore_held_at_ms else self._expiries.pop_due(iteration.now_ms, MAX_REAPED)
         reap = Reap(
             stalled=[lease.ref for lease in expired if lease.overdue_ms > lease.expires_ms],
             timed_out=[lease.ref for lease in timed_out],
-            expired=[JobRef(*key) for key in overdue],
+            expired=[JobRef(*key) for key in expired_jobs],
             parked=[JobRef(*key) for key in self._parked.pop_due(iteration.now_ms, MAX_REAPED)],
             undelivered=undelivered,
             stall_limits={lease.token: lease.max_stalled for lease in expired if lease.max_stalled is not None},
@@ -242,19 +247,21 @@ class Memory:
 
     def apply_commit(self, iteration: Iteration, now_ms: int) -> None:
         """Apply a committed batch's effects to leases, timers, watches and metrics, and queue the session notices."""
-        mono, out = self._clock.monotonic_ms(), _Outgoing()
+        monotonic_ms = self._clock.monotonic_ms()
+        out = _Outgoing()
+        # Consecutive starts are applied together, but always before the next other effect, to preserve the order.
         starts: list[protocol.Started] = []
         for effect in iteration.effects:
             kind = type(effect)
             if kind is _Started:
                 starts.append(effect)  # type: ignore[arg-type]
-            elif kind is not _Queued:
+            elif kind is not _Queued:  # Queued effects were applied before the commit.
                 if starts:
-                    self._start(starts, mono, now_ms, out)
+                    self._start(starts, monotonic_ms, now_ms, out)
                     starts = []
                 self._apply_effect(effect, now_ms, out)
         if starts:
-            self._start(starts, mono, now_ms, out)
+            self._start(starts, monotonic_ms, now_ms, out)
         self.scheduler.committed()
         # The store emits no Freed effect if the job no longer exists, so end those leases explicitly.
         if iteration.reaped:
@@ -332,6 +339,7 @@ class Memory:
             self._apply_rare_effect(effect, out)
 
     def _apply_rare_effect(self, effect: protocol.Effect, out: _Outgoing) -> None:
+        """Pass one of the less frequent effects to the timer, metric or lease that it concerns."""
         match effect:
             case protocol.Parked(number, created_ms, at_ms):
                 self._parked.set((number, created_ms), at_ms)
@@ -374,6 +382,7 @@ class Memory:
                     return
                 self._interrupt(lease, effect.cause, effect.reason, out)
                 if effect.cause == InterruptCause.CANCEL_REQUESTED:
+                    # A cancelled attempt keeps its lease, so that its worker can still report the outcome.
                     lease.cancel = effect.reason
                 else:
                     self.leases.end(effect.token)

@@ -40,9 +40,10 @@ class NameMetrics:
         )
 
     def labels(self, queue: str, name: str) -> Labels:
-        """Return the labels for a name, and create the series of its failures.
+        """Return the (queue, name) labels for a job name. A new name becomes `_other` once a limit has been reached.
 
-        Call this when a job starts. Prometheus sees the first failure as an increase only if its series already exists.
+        This also creates the name's failure counters at zero, so call it when a job starts. Prometheus sees the first
+        failure as an increase only if its series already exists.
         """
         names = self._names[queue]
         if name in names:

@@ -214,7 +214,7 @@ class Sessions:
         return True
 
     def renew(self, ref: LeaseRef, worker_id: str) -> Interrupt | None:
-        """Renew a lease. Return an interrupt if the lease has been lost or the job is being cancelled."""
+        """Renew a lease. Return an interrupt if it is lost, the attempt timed out, or the job is being cancelled."""
         if (session := self._by_worker.get(worker_id)) is not None:
             self._mark_responsive(session)
         lease = self._leases.renew(ref, worker_id, self._clock.monotonic_ms())

@@ -40,9 +40,12 @@ class Telemetry:
         self.history = QueueHistory(self.queue_totals)
         self.read_counts: Callable[[], dict[tuple[str, int], int]] = dict
         """Returns the committed number of jobs by queue and state. The engine sets it when it opens the store."""
+        # Every queue that `queue_totals` has reported.
         self._charted: set[str] = set()
         # The history needs finer buckets than are worth exporting.
-        self._fine_wait, self._fine_run = (Histogram("", "", "queue", bounds=BOUNDS_S) for _ in range(2))
+        # These two histograms are never exported, so they have no name or description.
+        self._fine_wait = Histogram("", "", "queue", bounds=BOUNDS_S)
+        self._fine_run = Histogram("", "", "queue", bounds=BOUNDS_S)
         self._added = Counter(
             "anvilmq_jobs_added_total",
             "Jobs added. The source is `api`, `scheduler` or `dead_letter`.",
@@ -198,24 +201,28 @@ class Telemetry:
             self._tick_lag.observe(late / 1000 if late > 0 else 0.0)
 
     def started(self, starts: Iterable[protocol.Started], now_ms: int) -> None:
-        """Record how long the started jobs had been waiting."""
+        """Record how long the started jobs had been waiting, and create the metric series for their names."""
         # Many jobs in a batch have the same timestamps. Group them and update the histogram once per group.
         waits: dict[tuple[str, int, bool], int] = {}
         names: dict[tuple[str, str], None] = {}
         for effect in starts:
-            delivery, since_ms = effect.delivery, effect.run_at_ms
+            delivery = effect.delivery
+            since_ms = effect.run_at_ms
             names[delivery.queue, delivery.name] = None
             created_ms = delivery.created_ms
             if not since_ms:
+                # The time at which the job became ready is unknown. Its creation time serves only for a first start.
                 if delivery.starts != 1:
                     continue
                 since_ms = created_ms
-            kind = (delivery.queue, since_ms, effect.run_at_ms > created_ms)
-            waits[kind] = waits.get(kind, 0) + 1
+            delayed = effect.run_at_ms > created_ms
+            group = (delivery.queue, since_ms, delayed)
+            waits[group] = waits.get(group, 0) + 1
         for queue, name in names:
-            self._names.labels(self._queues(queue), name)
+            self._names.labels(self._queues(queue), name)  # This creates the name's failure counters.
         for (queue, since_ms, delayed), count in waits.items():
-            labels, waited = self._labels_of(queue), max(0.0, (now_ms - since_ms) / 1000)
+            labels = self._labels_of(queue)
+            waited = max(0.0, (now_ms - since_ms) / 1000)
             self._wait.observe(waited, labels, count)
             self._fine_wait.observe(waited, labels, count)
             if delayed:
@@ -223,24 +230,29 @@ class Telemetry:
 
     def completed(self, effect: protocol.Completed, now_ms: int) -> None:
         """Count successfully completed jobs and record their run times."""
-        queue, count = effect.queue, len(effect.jobs)
+        queue = effect.queue
+        count = len(effect.jobs)
         self._attempts.add(self._outcome_of(queue, _COMPLETED), count)
         self._finished.add(self._finish_of(queue, State.COMPLETED, FinishReason.COMPLETED), count)
-        runs: dict[int, int] = {}
+        # Jobs that started together have the same run time, so each start time needs only one update.
+        jobs_by_start: dict[int, int] = {}
         for _, _, _, started_at_ms in effect.jobs:
-            runs[started_at_ms] = runs.get(started_at_ms, 0) + 1
+            jobs_by_start[started_at_ms] = jobs_by_start.get(started_at_ms, 0) + 1
         labels = self._labels_of(queue)
-        for started_at_ms, times in runs.items():
-            self._ran(now_ms - started_at_ms, labels, effect.name, _COMPLETED, times)
+        for started_at_ms, times in jobs_by_start.items():
+            self._record_run_time(now_ms - started_at_ms, labels, effect.name, _COMPLETED, times)
 
     def freed(self, effect: protocol.Freed, now_ms: int) -> None:
         """Count a finished attempt, unless it was never delivered to a worker."""
         if not effect.outcome:
             return
         self._attempts.add(self._outcome_of(effect.queue, effect.outcome))
-        self._ran(now_ms - effect.started_at_ms, self._labels_of(effect.queue), effect.name, effect.outcome, 1)
+        self._record_run_time(
+            now_ms - effect.started_at_ms, self._labels_of(effect.queue), effect.name, effect.outcome, 1
+        )
 
-    def _ran(self, elapsed_ms: int, labels: Labels, name: str, outcome: int, times: int) -> None:
+    def _record_run_time(self, elapsed_ms: int, labels: Labels, name: str, outcome: int, times: int) -> None:
+        """Record `times` attempts that had the same duration and outcome. `labels` holds only the queue's label."""
         seconds = max(0.0, elapsed_ms / 1000)
         self._run.observe(seconds, labels, times)
         self._fine_run.observe(seconds, labels, times)
@@ -278,7 +290,8 @@ class Telemetry:
         """Drop a deleted queue's series, so that another queue can have its label."""
         for cached in (self._queue_labels, self._outcome_labels, self._finish_labels):
             cached.clear()
-        if self._queues.release(queue):
+        had_own_label = self._queues.release(queue)
+        if had_own_label:
             metrics.drop_queue(self, queue)
             self._names.forget(queue)
             self._charted.discard(queue)
@@ -401,7 +414,10 @@ class Telemetry:
         return self._queues.has_own_label(queue)
 
     def queue_totals(self) -> dict[str, Activity]:
-        """Return each queue's cumulative activity since startup."""
+        """Return each queue's activity since startup and its current backlog, for the history charts.
+
+        Each value is a flat list of five counts, followed by the buckets of the wait times and of the run times.
+        """
         jobs: defaultdict[tuple[str, str], int] = defaultdict(int)
         for (queue, _), count in self._added.values.items():
             jobs[queue, "added"] += int(count)
@@ -410,6 +426,7 @@ class Telemetry:
         for (queue, outcome), count in self._attempts.values.items():
             jobs[queue, "failed_attempts"] += int(count) if outcome in FAILURES else 0
         for (queue, job_state), number in self.read_counts().items():
+            # `self._queues` returns a queue's label. The backlogs of queues that share `_other` are left out.
             if job_state in (State.WAITING, State.DELAYED) and self._queues(queue) == queue:
                 jobs[queue, "backlog"] += number
         # A queue whose backlog has gone must stay in the totals, so that the history records the decrease.

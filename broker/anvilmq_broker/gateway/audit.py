@@ -79,22 +79,29 @@ class Audit:
         result: Message | BaseException,
         flows: Sequence[JobRef] = (),
     ) -> None:
-        """Log a call that acted on these flows. `caller` and `request` are None if it failed before they were known."""
-        name, token = method.label.partition("/")[2], caller.token_name if caller else ""
+        """Write the audit line for a call, unless the call is exempt or its token has used up its limit of lines.
+
+        `caller` and `request` are None if the call failed before they were known. It acted on `flows`.
+        """
+        name = method.label.partition("/")[2]  # A label has the form "Service/Method".
+        token = caller.token_name if caller else ""
         outcome = _outcome(result)
-        code = errors.CODES.get(outcome)
+        code = errors.CODES.get(outcome)  # None if the call succeeded or its outcome is unknown.
         if code not in _DENIED and _is_exempt(name, request, result):
             return
         scopes = access.scopes_of(access.RULES[method.path], request)
-        is_routine = not (name in _IN_FULL and outcome == "OK") and not {"produce", "work"}.isdisjoint(scopes)
+        is_always_logged = name in _IN_FULL and outcome == "OK"
+        is_open_to_applications = "produce" in scopes or "work" in scopes
+        is_routine = is_open_to_applications and not is_always_logged
         # A call that lost its engine or its client may have been applied, so it does not count as refused.
         is_refused = request is None or code not in (None, errors.UNAVAILABLE)
+        # Routine and refused calls could flood the log, so each token gets a limited number of lines for them.
         if (is_routine or is_refused) and not self._admit(token, is_refused=is_refused):
             return
         fields = {"token": token, "method": method.label, "target": _describe(request), "outcome": outcome}
         if user := user_of(metadata):
             fields["unverified_user"] = user
-        results = _results(result) if isinstance(result, Message) else {"count": 0}
+        results = _response_fields(result) if isinstance(result, Message) else {"count": 0}
         is_bulk = hasattr(request, "page_token")
         log.info("audit", **fields, **(results | _flow_fields(flows, is_bulk=is_bulk)))
 
@@ -121,20 +128,24 @@ def _outcome(result: Message | BaseException) -> str:
 
 
 def user_of(metadata: Mapping[str, str]) -> str:
-    """Return the person that a client says it acts for."""
+    """Return the user name that the client claims to act for, or an empty string. It is not verified."""
     return metadata.get("anvilmq-user", "")[:_MAX_TEXT]
 
 
 def is_exempt_request(request: Any) -> bool:
-    """Return whether a call is a preview, or comes from a worker."""
+    """Return whether a request needs no audit line, because it is a dry run or comes from a worker with a lease."""
     return bool(getattr(request, "dry_run", False) or getattr(request, "lease_token", ""))
 
 
 def _is_exempt(name: str, request: Any, result: Any) -> bool:
-    """Return whether a call is exempt, left a definition unchanged, or is an ordinary signal."""
+    """Return whether a call needs no audit line. `result` is its response, or the exception that it raised.
+
+    Dry runs, workers' calls, calls that changed nothing, and signals other than approvals are exempt.
+    """
     if is_exempt_request(request):
         return True
     if not isinstance(result, Message):
+        # Failed calls are logged, except rejected signals. A signal with an unknown outcome may be an approval.
         return name == "SignalJob" and _outcome(result) != "UNKNOWN"
     if name in _UPSERTS:
         return result.outcome in _UNCHANGED  # type: ignore[attr-defined]
@@ -142,22 +153,30 @@ def _is_exempt(name: str, request: Any, result: Any) -> bool:
 
 
 def _flow_fields(flows: Sequence[JobRef], *, is_bulk: bool) -> dict[str, Any]:
-    """Name the flows of a call, so that a search for a run's ID finds the actions on its steps."""
+    """Return the log fields with a call's flow IDs, so that a search for a run's ID finds the actions on its steps."""
     flow_ids = [ids.encode(flow.created_ms, flow.number) for flow in dict.fromkeys(flows)]
     if not flow_ids:
         return {}
     if not is_bulk:
+        # A redrive can note two flows. The last one belongs to the job that runs again.
         return {"flow_id": flow_ids[-1]}
     if len(flow_ids) <= MAX_FLOWS:
         return {"flow_ids": flow_ids}
     return {"flow_ids": flow_ids[:MAX_FLOWS], "flow_ids_omitted": len(flow_ids) - MAX_FLOWS}
 
 
-def _results(response: Message) -> dict[str, Any]:
+def _response_fields(response: Message) -> dict[str, Any]:
+    """Return the log fields for a response: the number of objects affected, and its job and flow IDs if it has any."""
     values = {field.name: getattr(response, field.name) for field in response.DESCRIPTOR.fields}
     counts = [value for name, value in values.items() if name.endswith("_count") and name != "skipped_count"]
     named = {name: values[name] for name in ("job_id", "flow_id") if values.get(name)}
-    return {"count": sum(counts) if counts else int(not values.get("existing")), **named}
+    if counts:
+        count = sum(counts)
+    elif values.get("existing"):
+        count = 0  # The call repeated an earlier one.
+    else:
+        count = 1
+    return {"count": count, **named}
 
 
 def _describe(message: Message | None) -> dict[str, Any]:

@@ -211,8 +211,11 @@ class Gateway:
         started_ms = clock.monotonic_ms()
         deadline_ms = None if timeout_s is None else started_ms + timeout_s * 1_000
         with self._instrumented(method, started_ms):
-            caller = request = size = None
-            flows: list[JobRef] = []
+            # Each of these stays None if the call fails before reaching it.
+            caller = None
+            request = None
+            size = None
+            flows: list[JobRef] = []  # The handler fills this list through `call.audited_flows`.
             try:
                 caller = self._admit(metadata)
                 if not isinstance(data, bytes):
@@ -221,9 +224,10 @@ class Gateway:
                     caller = self._authenticator.current(caller) or self._admit(metadata)
                 size = self._budget.take(method, data, source)
                 request = _parse(method, data)
-                del data
+                del data  # Do not keep the encoded request in memory while the handler runs.
                 rule = access.RULES[path]
                 access.check(rule, caller, request)
+                # The handlers of the other RPCs validate each item of the request themselves.
                 if path not in _CHECKED_BY_ITEM:
                     validate.message(request)
                 call = Call(caller, access.scopes_of(rule, request), deadline_ms, source, self._authenticator)

@@ -190,7 +190,7 @@ class Cache:
         self.suspects: set[int] = set()
         """A superset of the active jobs that are suspected of crashing workers (rule 1.14)."""
         self.run_slot_watches: set[int] = set()
-        """A superset of the jobs whose end can free a slot or a place in its line (rule 9.14)."""
+        """A superset of the jobs that may, by ending, free a concurrency slot or a place in its line (rule 9.14)."""
         self.waiting_cleanups: set[int] = set()
         """A superset of the flows in which clean-up is waiting for a slot (rule 9.11)."""
         self.producers: dict[str, LastResponse] = {}
@@ -302,6 +302,7 @@ class Cache:
 
 
 def _update_members(members: set[int], changes: dict[int, bool]) -> None:
+    """Add the numbers that map to True to a set, and remove those that map to False."""
     for number, is_member in changes.items():
         if is_member:
             members.add(number)

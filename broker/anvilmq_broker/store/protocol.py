@@ -307,11 +307,14 @@ Effect = (
 
 
 def administered(action: str, jobs: Sequence[Job]) -> list[Effect]:
-    """Return the effects that count an administrative action on these jobs."""
+    """Return one effect per queue, which reports an administrative action on these jobs for metrics and auditing."""
     by_queue: dict[str, list[Job]] = {}
     for job in jobs:
         by_queue.setdefault(job.queue, []).append(job)
-    return [Administered(queue, str(action), len(own), flows_of(own)) for queue, own in by_queue.items()]
+    return [
+        Administered(queue, str(action), len(queue_jobs), flows_of(queue_jobs))
+        for queue, queue_jobs in by_queue.items()
+    ]
 
 
 def flows_of(jobs: Sequence[Job]) -> tuple[JobRef, ...]:
@@ -335,8 +338,9 @@ def scheduler_status(due_ms: int | None, suspended: bool, problem_reason: str) -
 
 
 def effects_of(change: Change) -> list[Effect]:
-    """Return the effects of a change to one job."""
-    before, after = change.before, change.job
+    """Return the effects that tell the engine about a change to one job. A job has a token only while it is running."""
+    before = change.before
+    after = change.job
     effects: list[Effect] = []
     if before.token is not None and after.finish_reason == FinishReason.CHILD_FAILED:
         cause = InterruptCause.CHILD_FAILED
@@ -350,6 +354,7 @@ def effects_of(change: Change) -> list[Effect]:
         effects.append(Queued(after.queue, after.ready_at_ms))
     elif after.state is State.DELAYED and not after.group_id:
         effects.append(Parked(after.number, after.created_ms, after.run_at_ms))
+    # A setback reports a stall or a failure that the job's worker did not report itself.
     if change.ended and after.state is State.FAILED:
         if change.attempt_end is None or change.attempt_end.settle_outcome != SettleOutcome.FAIL:
             effects.append(Setback(after.queue, after.ref, failed=True))

@@ -48,6 +48,7 @@ def recover(db: Database, *, check: bool = True, recount: bool = False) -> tuple
 
 
 def _load_cache(db: Database, engine_row: Row) -> Cache:
+    """Build the store's in-memory cache from the database and the counters in the engine's row."""
     cache = Cache(*engine_row)
     # Earlier releases saved the counters when a batch began, so they may not include the numbers that it used.
     cache.next_number = max(cache.next_number, db.scalar("highest_job_id") + 1)
@@ -57,7 +58,9 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
         # A deleted queue keeps its row, and must not cost a statement unless it has been used again.
         queued = (cache.jobs_in(schema.count_key(queue_id, state)) for state in (State.WAITING, State.DELAYED))
         is_deleted = controls.obliterated and not any(queued)
-        cache.add_queue(queue := Queue(queue_id, name, NEVER if is_deleted else find_next_ready_at(db, queue_id)))
+        next_ready_at = NEVER if is_deleted else find_next_ready_at(db, queue_id)
+        queue = Queue(queue_id, name, next_ready_at)
+        cache.add_queue(queue)
         cache.set_controls(queue, controls)
     cache.deferred = cache.deferred.load(db)
     cache.restore_held_at_ms = int(db.scalar("get_restore_hold") or 0)
@@ -71,19 +74,24 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
 
 
 def _restore_attempt(cache: Cache, row: Row) -> protocol.HeldLease:
+    """Add a job that was running before the restart to the cache, and return its lease for the engine."""
     (
         number, created_ms, token, queue_id, worker_id, claim_id, lease_ms, timeout_at, started_at, cancel_requested,
         name, attempt, flags, pending, key, stalled, scheduler, group_id,
     ) = row  # fmt: skip
     if stalled:
         cache.suspects.add(number)
-    queue, worker_id, started_at = cache.queues[cache.queue_names[queue_id]], worker_id or "", started_at or 0
-    if not cancel_requested and not flags & schema.NO_BULK_COMPLETION and not pending and not scheduler:
+    queue = cache.queues[cache.queue_names[queue_id]]
+    worker_id = worker_id or ""
+    started_at = started_at or 0
+    needs_general_path = cancel_requested or flags & schema.NO_BULK_COMPLETION or pending or scheduler
+    if not needs_general_path:
+        # `cache.running` has only the attempts that can be completed in bulk.
         cache.running[token] = Running(
             number, created_ms, queue, name, attempt, worker_id, started_at, flags, key or "", group_id or ""
         )  # fmt: skip
     if flags & schema.TIMED_OUT:
-        # The attempt only waits for its handler to stop, so it must not get its whole timeout again.
+        # The attempt has already timed out, so give it the shortest timeout instead of its whole timeout again.
         timeout_at = started_at + 1
     return protocol.HeldLease(
         number, created_ms, token, queue.name, worker_id, claim_id or "", lease_ms, timeout_at or 0, started_at,

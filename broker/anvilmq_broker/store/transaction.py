@@ -169,15 +169,16 @@ class Transaction:
 
     @property
     def has_run_slots(self) -> bool:
-        """Whether any run may hold or await a slot of a template. If not, no statement needs to look for one."""
+        """Whether any run may be holding or awaiting a concurrency slot. If False, queries about slots can be skipped."""
         return bool(self.cache.run_slot_watches or self.staged.run_slot_watches)
 
     def watched_by_run_slots(self, numbers: Iterable[int]) -> set[int]:
-        """Return those of the jobs that the `slots` table may be watching."""
+        """Return the job numbers, among those given, whose end may free a concurrency slot or a place in its line."""
         staged = self.staged.run_slot_watches
         cached = self.cache.run_slot_watches
         if not staged and not cached:
             return set()
+        # This transaction's changes override the committed state.
         return {number for number in numbers if staged.get(number, number in cached)}
 
     def groups_in(self, key: int) -> int:

@@ -89,11 +89,16 @@ class Clock(NamedTuple):
     pause_left_ms: int | None
 
     def stopped(self, longest_pause_ms: int, now_ms: int) -> Clock:
+        """Return this running clock, stopped now. Its deadline is postponed by all of the remaining pause time.
+
+        `longest_pause_ms` is the total pause time allowed. It applies only the first time that the clock stops.
+        """
         pause_left_ms = longest_pause_ms if self.pause_left_ms is None else self.pause_left_ms
         left_ms = max(self.expires_at_ms - now_ms, 0)
         return Clock(self.expires_at_ms + pause_left_ms, left_ms, pause_left_ms)
 
     def restarted(self, now_ms: int) -> Clock:
+        """Return this clock, running again. Unused pause time is taken off the deadline and kept for later."""
         assert self.left_ms is not None
         unused_pause_ms = max(self.expires_at_ms - now_ms - self.left_ms, 0)
         return Clock(self.expires_at_ms - unused_pause_ms, None, unused_pause_ms)

@@ -26,17 +26,20 @@ HANDLER_STOP_MS: Final = 30_000
 
 
 def digest(limit: RunLimit) -> str:
-    """Identify the slots that a run competes for. Shared names are separate from the names of templates."""
-    identity = (bool(limit.name), limit.name or limit.template, limit.key)
+    """Return the ID of the slots that a run competes for, from the limit's key and its shared name or template."""
+    # The flag keeps a shared name apart from a template that has the same name.
+    has_shared_name = bool(limit.name)
+    identity = (has_shared_name, limit.name or limit.template, limit.key)
     return hashlib.sha256(msgspec.msgpack.encode(identity)).hexdigest()[:SLOT_DIGEST_LENGTH]
 
 
 def header_name(limit: RunLimit) -> str:
+    """Return the name of the job header that says which run holds a slot of this limit."""
     return SLOT_HEADER_PREFIX + digest(limit)
 
 
 def header(limit: RunLimit, holder: JobRef) -> dict[str, str]:
-    """Name a slot and its holder, so that a runner can wait for the pods of the previous holder."""
+    """Return the job header that names a slot and its holder. A runner uses it to wait for the last holder's pods."""
     return {header_name(limit): ids.encode(holder.created_ms, holder.number)}
 
 
@@ -47,7 +50,7 @@ def with_header(nodes: Sequence[NewNode], limit: RunLimit, holder: JobRef) -> li
 
 
 def renew_headers(headers: Mapping[str, str] | None, changes: Mapping[str, str | None]) -> dict[str, str] | None:
-    """Apply changes to a job's headers. None removes a header."""
+    """Return a job's headers with the changes applied, or None if none remain. A change to None removes a header."""
     merged = {**(headers or {}), **changes}
     return {name: value for name, value in merged.items() if value is not None} or None
 
@@ -59,7 +62,7 @@ def wait(job: Job, limit: RunLimit, new_steps: int, now_ms: int) -> Change:
 
 
 def time_out(job: Job, message: str, now_ms: int) -> Change:
-    """Fail a graph that has waited too long."""
+    """Fail a graph that has waited too long for a concurrency slot."""
     with_message = replace(job, finish_message=truncate_message(message))
     after = finish(with_message, State.FAILED, FinishReason.SLOT_TIMEOUT, now_ms)
     return Change(job, after, events.Kind.FAILED)

@@ -252,18 +252,26 @@ def skip_item(item: Job, failures: int, now_ms: int) -> Change:
 
 
 def hold_again(job: Job, pending: int, context: Context, restart: Gate | None, **options: bool) -> Change:
-    """Retry a node, so that its dependencies and its condition are checked again (rule 9.9).
+    """Retry a node of a graph, but hold it until its dependencies and its condition are checked again (rule 9.9).
 
     Args:
         pending: Number of children to wait for.
-        restart: If the step's inputs may change, the options that apply when it is released.
-        **options: The options of `lifecycle.retry`.
+        restart: None if the node resumes with the same inputs. Otherwise it starts from scratch, and these are the
+            delay, expiry and LIFO options that apply when its graph releases it.
+        **options: The options of `lifecycle.retry`. A restart ignores them, and always resets the attempts.
     """
-    change = lifecycle.retry(job, pending + 1, context, **(options if restart is None else {"reset_attempts": True}))
-    if restart is not None:
+    pending_with_hold = pending + 1  # The graph's hold counts as one pending child.
+    flags = (job.graph_flags & ~CLEANING) | HELD
+    if restart is None:
+        change = lifecycle.retry(job, pending_with_hold, context, **options)
+        gate = job.gate
+    else:
+        change = lifecycle.retry(job, pending_with_hold, context, reset_attempts=True)
         change = replace(change, job=replace(change.job, compensates=False, compensating=False))
-    flags = job.graph_flags & ~CLEANING | HELD | (UNRESOLVED if restart is not None or job.graph_flags & OWNER else 0)
-    gate = job.gate if restart is None else None if restart == Gate() else restart
+        flags |= UNRESOLVED  # Its references must be replaced with the new inputs.
+        gate = None if restart == Gate() else restart  # A job with only default options stores no gate.
+    if job.graph_flags & OWNER:
+        flags |= UNRESOLVED  # This makes the node's children wait until it has started again.
     return replace(change, job=replace(change.job, graph_flags=flags, gate=gate, started_at_ms=0))
 
 
@@ -286,7 +294,10 @@ def fail_by_outcomes(job: Job, noun: str, failed: Sequence[Outcome], first: Job 
 
 
 def describe_failures(noun: str, failed: Sequence[Outcome], first: Job | None) -> str:
-    """Summarize failed steps or items in one sentence."""
+    """Summarize one or more failed steps or items in a sentence, such as "step 'load' failed (and 2 more): timeout".
+
+    `first` is the job of `failed[0]`, which supplies the cause, or None if that job is gone.
+    """
     cause = ""
     if first is not None:
         cause = first.finish_message or _CAUSES_WITHOUT_AN_ERROR.get(first.finish_reason, "")

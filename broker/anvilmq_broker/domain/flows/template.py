@@ -229,17 +229,20 @@ def digest(command: RunTemplate, template: Template | None) -> bytes:
     if command.run_time_ms or command.time_zone:
         # A request without these keeps the hashes that earlier releases stored.
         name = f"{name} {command.run_time_ms} {command.time_zone}"
-    given = _hash_supplied(name, command.parameters_json)
+    supplied_hash = _hash_supplied(name, command.parameters_json)
     bound = parameters.bind(template.spec.parameters, command.parameters_json) if template else None
+    if not isinstance(bound, dict):
+        # The template is missing or rejects the parameters, so there is no second hash.
+        return supplied_hash
     try:
-        return given + (_sha((name, bound)) if isinstance(bound, dict) else b"")
+        return supplied_hash + _sha((name, bound))
     except RecursionError:
         # The value is too deeply nested to hash. Rendering will reject it.
-        return given
+        return supplied_hash
 
 
 def reused(command: RunTemplate, root: NewJob, holder: JobRef) -> Rejection:
-    """Reject a run key that was already used with different parameters."""
+    """Reject a run key that the run `holder` has already used with other parameters or for another time."""
     job_id = ids.encode(holder.created_ms, holder.number)
     message = (
         f"the run_key {command.run_key!r} of template {command.name!r} was already used with different parameters "
@@ -324,7 +327,8 @@ def render(
                 return flow.with_node_path(empty, template.spec.nodes, index)
         if (rejection := _check_rendered_job(job, bounds)) is not None:
             return flow.with_node_path(rejection, template.spec.nodes, index)
-        remaining -= len(_encode(job if node.step is None else rendered))
+        measured = job if node.step is None else rendered  # In a graph, the step's definition counts too.
+        remaining -= len(_encode(measured))
         if remaining < 0:
             return _too_large("parameters_json", "the rendered flow", "use smaller parameters")
         nodes.append(rendered)
@@ -332,12 +336,18 @@ def render(
         limit = _render_limit(template.spec.concurrency, values)
         if isinstance(limit, Rejection):
             return limit
+        # The first node is the root, which carries the limit for the whole run.
         nodes[0] = replace(nodes[0], step=replace(graph.step_of(nodes[0]), concurrency=limit))
-    return flow.check_size(nodes, bounds) or nodes
+    if (rejection := flow.check_size(nodes, bounds)) is not None:
+        return rejection
+    return nodes
 
 
 def limit_for_run(spec: TemplateSpec, given: Mapping[str, msgspec.Raw], run: Run) -> RunLimit | Rejection:
-    """Render a template's limit for a run that may have started with other parameters than the template now has."""
+    """Render a template's concurrency limit for an existing run, whose parameter values are `given`.
+
+    The template's parameters may have changed since the run started, so only those in the limit's key are validated.
+    """
     assert spec.concurrency is not None
     in_key = {split_parameter(name)[0] for name in substitution.names(spec.concurrency.key)}
     needed = [parameter for parameter in spec.parameters if f"params.{parameter.name}" in in_key]
@@ -351,9 +361,11 @@ def limit_for_run(spec: TemplateSpec, given: Mapping[str, msgspec.Raw], run: Run
 
 
 def _render_limit(limit: RunLimit, values: substitution.Values) -> RunLimit | Rejection:
+    """Fill in the placeholders of a concurrency limit's key, or return a rejection if that fails."""
     try:
         key = substitution.render(limit.key, values, substitution.Budget(_MAX_SLOT_KEY))
     except (SubstitutionError, substitution.BudgetExceeded) as error:
+        # BudgetExceeded has no message of its own.
         problem = str(error) or f"its values must total at most {_MAX_SLOT_KEY} bytes; use shorter parameters"
         return Rejection("PARAMETER_INVALID", f"concurrency.key: {problem}", "parameters_json", {"parameter": ""})
     return replace(limit, key=key)

@@ -100,6 +100,7 @@ def stall(job: Job, context: Context, worker_limit: int | None = None) -> Change
 
 def time_out(job: Job, context: Context) -> Change:
     """Fail an attempt that exceeded its timeout, even if the worker is still renewing the lease (rule 1.4)."""
+    # The flag means that the attempt is waiting for its handler to stop, and that wait ends here.
     stopped = replace(job, timed_out=False)
     if job.cancel_requested:
         after = stop_cancelled(stopped, context)

@@ -119,17 +119,36 @@ def retry(
     """Requeue a finished job, or make it wait for `pending` children (rule 1.5).
 
     The expiry time is cleared, because it could otherwise cancel the job again immediately.
+
+    Args:
+        reset_attempts: Whether the job gets all of its attempts back. This overrides `keep_attempts`.
+        keep_attempts: Whether to leave the count of used attempts as it is. By default, it is lowered if necessary so
+            that one attempt remains.
+        lifo: Whether the job goes to the front of its queue. This is ignored if it has a group or pending children.
     """
-    used = job.attempt if keep_attempts else min(job.attempt, job.policy.max_attempts - 1)
-    lifo = lifo and not pending and not job.group_id
+    if reset_attempts:
+        attempts_used = 0
+    elif keep_attempts:
+        attempts_used = job.attempt
+    else:
+        attempts_used = min(job.attempt, job.policy.max_attempts - 1)
+    if pending:
+        ready_at_ms = None
+        ready_seq = None
+    elif lifo and not job.group_id:
+        ready_at_ms = FRONT_READY_AT
+        ready_seq = context.front()
+    else:
+        ready_at_ms = context.now_ms
+        ready_seq = job.number
     after = transition(
         job,
         State.WAITING_CHILDREN if pending else State.WAITING,
         # A parent gets no new due time, because a backward clock step could leave that time far in the future.
         run_at_ms=min(job.created_ms, context.now_ms) if pending else context.now_ms,
-        ready_at_ms=None if pending else FRONT_READY_AT if lifo else context.now_ms,
-        ready_seq=None if pending else context.front() if lifo else job.number,
-        attempt=0 if reset_attempts else used,
+        ready_at_ms=ready_at_ms,
+        ready_seq=ready_seq,
+        attempt=attempts_used,
         stalled=0,
         past_starts=job.starts,
         finished_at_ms=0,
@@ -137,6 +156,7 @@ def retry(
         finish_message="",
         cancel_requested=False,
         timed_out=False,
+        # Retrying a cancelled job abandons its compensation. Retrying a failed compensation continues it.
         compensates=job.compensates and not job.undoes_cancellation,
         compensating=job.compensating and not job.undoes_cancellation,
         caused_by=None,

@@ -65,13 +65,15 @@ class SettlementParser:
 
 
 def _parse_other_outcome(item: worker_service_pb2.Settlement, outcome: int, ref: LeaseRef) -> Settlement:
+    """Validate and convert a worker's settlement whose outcome is anything but COMPLETE."""
     if outcome == worker_service_pb2.SETTLE_OUTCOME_FAIL:
         retry_after = None
         if item.HasField("retry_after_ms"):
             retry_after = validate.duration(item.retry_after_ms, "retry_after_ms", limits.MAX_BACKOFF_MS)
         error = parse_error(item.error) if item.HasField("error") else None
         return Settlement(
-            ref.number, ref.created_ms, ref.token, SettleOutcome.FAIL, b"", "", error, item.non_retryable, retry_after,
+            ref.number, ref.created_ms, ref.token, SettleOutcome.FAIL,
+            error=error, non_retryable=item.non_retryable, retry_after_ms=retry_after,
             discarded_failures=parse_discarded(item.discarded_failures), tries_exhausted=item.tries_exhausted,
             discards_path=item.discards_path,
         )  # fmt: skip
@@ -89,7 +91,7 @@ def _parse_other_outcome(item: worker_service_pb2.Settlement, outcome: int, ref:
             hold=item.hold,
             timed_out=item.timed_out,
             discards_path=item.discards_path,
-            # Workers that do not know the field say so only in their reason.
+            # Older workers do not send this field, and report a missing handler only in their reason.
             no_handler=item.no_handler if item.HasField("no_handler") else "no handler" in reason,
             discarded_failures=parse_discarded(item.discarded_failures),
         )

@@ -156,25 +156,29 @@ async def _run(
     Skipped jobs do not count towards the limit, so a client that repeats the call without the token still advances.
     """
     limit = min(validate.number(request.limit, "limit", 0, limits.MAX_INTEGER), limits.MAX_ADMIN_BATCH)
-    limit = limit or (limits.MAX_INTEGER if request.dry_run else limits.MAX_ADMIN_BATCH)
+    if limit == 0:
+        # The request has no limit. A dry run only counts jobs, so it may go beyond the usual maximum.
+        limit = limits.MAX_INTEGER if request.dry_run else limits.MAX_ADMIN_BATCH
     started_ms = context.clock.monotonic_ms()
     deadline_ms = started_ms + call.wait_ms(MAX_CALL_MS, started_ms)
     total = BulkResult(next=context.pages.position(request, BulkCursor))
-    while (remaining := limit - total.changed - total.signalled) > 0:
+    remaining = limit
+    while remaining > 0:
         command = replace(command, limit=remaining, cursor=total.next, dry_run=request.dry_run)
         batch = await context.submit(command, BulkResult, call.source)
         if call.audited_flows is not None:
             call.audited_flows += batch.flows
         total = BulkResult(
-            total.changed + batch.changed,
-            total.signalled + batch.signalled,
-            total.skipped + batch.skipped,
-            batch.skip_reasons | total.skip_reasons,
-            batch.next,
-            total.ids + batch.ids,
-            total.handled + batch.handled,
-            tuple(dict.fromkeys(total.warnings + batch.warnings)),
+            changed=total.changed + batch.changed,
+            signalled=total.signalled + batch.signalled,
+            skipped=total.skipped + batch.skipped,
+            skip_reasons=batch.skip_reasons | total.skip_reasons,
+            next=batch.next,
+            ids=total.ids + batch.ids,
+            handled=total.handled + batch.handled,
+            warnings=tuple(dict.fromkeys(total.warnings + batch.warnings)),
         )
+        remaining = limit - total.changed - total.signalled
         listed = len(total.ids) + len(total.handled)
         if total.next is None or listed >= _MAX_IDS or context.clock.monotonic_ms() >= deadline_ms:
             break
@@ -186,6 +190,7 @@ def _skip_fields(result: BulkResult) -> dict[str, Any]:
 
 
 def _retry_skip_fields(result: BulkResult) -> dict[str, Any]:
+    """Return the response fields that list the jobs skipped by a bulk retry or redrive, and its warnings."""
     return {
         **_skip_fields(result),
         "compensated_job_ids": result.ids,

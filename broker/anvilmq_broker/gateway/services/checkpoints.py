@@ -71,7 +71,7 @@ async def signal_job(
 ) -> job_service_pb2.SignalJobResponse:
     """Send a signal or a message to a job."""
     name = validate.name(request.name)
-    message_id = request.message_id and validate.name(request.message_id, "message_id")
+    message_id = validate.name(request.message_id, "message_id") if request.message_id else ""
     if message_id.startswith("#"):
         raise invalid("message_id", "must not start with '#', which is reserved for signals that were set aside")
     value, content_type = parse_value(request, limits.MAX_SIGNAL_BYTES)
@@ -82,7 +82,8 @@ async def signal_job(
     command = SendSignal(ref, name, value, content_type, message_id, call.allowed, call.caller.token_name)
     result = await context.submit(command, SentSignal, call.source)
     if result.approval:
-        await note_flow(context, call, ref)  # Other signals are not logged, so they do not pay for the lookup.
+        # Only approvals appear in the audit log, so other signals skip this lookup.
+        await note_flow(context, call, ref)
     return job_service_pb2.SignalJobResponse(
         job_id=ids.encode(ref.created_ms, ref.number),
         state=proto_enum(result.state),
@@ -93,6 +94,7 @@ async def signal_job(
 
 
 async def _find_target(context: Context, call: Call, request: job_service_pb2.SignalJobRequest) -> JobRef:
+    """Return the job that a signal is for, by its ID or its idempotency key, after authorizing its queue."""
     match request.WhichOneof("target"):
         case "job_id":
             return await find_ref(context, call, request.job_id, notes_flow=False)

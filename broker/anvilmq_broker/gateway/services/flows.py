@@ -203,10 +203,10 @@ async def batch_get_flows(context: Context, call: Call, request: pb.BatchGetFlow
     for summary in summaries:
         call.caller.require(call.scopes, summary.root.queue)
     now_ms = context.clock.wall_ms()
-    return pb.BatchGetFlowsResponse(flows=[_summary(summary, now_ms) for summary in summaries])
+    return pb.BatchGetFlowsResponse(flows=[_summary_message(summary, now_ms) for summary in summaries])
 
 
-def _summary(summary: FlowSummary, now_ms: int) -> pb.FlowSummary:
+def _summary_message(summary: FlowSummary, now_ms: int) -> pb.FlowSummary:
     root = job_message(summary.root, now_ms, full=False)
     return pb.FlowSummary(
         flow_id=root.job_id,
@@ -298,7 +298,7 @@ async def cancel_flow(context: Context, call: Call, request: pb.CancelFlowReques
 
 
 async def find_flow(context: Context, call: Call, flow_id: str) -> JobRef:
-    """Resolve a flow ID and authorize the queue of its root."""
+    """Resolve a flow ID, which is the job ID of the flow's root, and check that the caller may access that queue."""
     if not flow_id:
         raise required("flow_id")
     try:

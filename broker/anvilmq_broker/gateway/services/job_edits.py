@@ -45,8 +45,9 @@ async def promote_job(context: Context, call: Call, request: pb.PromoteJobReques
 
 
 async def redrive_job(context: Context, call: Call, request: pb.RedriveJobRequest) -> pb.RedriveJobResponse:
-    """Send a follow-up job back to the queue in which its cause failed."""
-    job = await context.submit(RedriveJob(await find_ref(context, call, request.job_id), call.allowed), RedrivenJob)
+    """Run a failed job again, given the ID of its follow-up job in a dead-letter queue."""
+    follow_up = await find_ref(context, call, request.job_id)
+    job = await context.submit(RedriveJob(follow_up, call.allowed), RedrivenJob)
     await note_flow(context, call, job.ref)
     job_id = ids.encode(job.ref.created_ms, job.ref.number)
     return pb.RedriveJobResponse(

@@ -311,9 +311,10 @@ async def delete_job(context: Context, call: Call, request: pb.DeleteJobRequest)
 
 
 async def find_ref(context: Context, call: Call, job_id: str, *, notes_flow: bool = True) -> JobRef:
-    """Resolve a job ID and authorize its queue. The lookup is skipped if the caller is authorized for all queues.
+    """Parse a job ID, and check that the caller may access the job's queue.
 
-    With `notes_flow`, an audited call also learns the job's flow, before the call can delete the job.
+    That check is skipped if the caller may access every queue (`call.allowed` is None), so the job may not exist.
+    With `notes_flow`, the job's flow is noted for the audit log now, because the call may go on to delete the job.
     """
     created_ms, number = validate.job_id(job_id)
     ref = JobRef(number, created_ms)
@@ -329,7 +330,8 @@ async def note_flow(context: Context, call: Call, ref: JobRef) -> None:
     if call.audited_flows is None:
         return
     with suppress(Rejected):
-        record = (await context.query(GetJob(ref, False, False, call.allowed), JobFound)).job
+        query = GetJob(ref, full=False, wait=False, allowed=call.allowed)
+        record = (await context.query(query, JobFound)).job
         if record.node is not None:
             call.audited_flows.append(record.node.flow)
 

@@ -89,6 +89,7 @@ async def _parse_job_retry(context: Context, call: Call, request: job_pb.RetryJo
 
 
 async def _parse_flow_retry(context: Context, call: Call, request: flow_pb.RetryFlowRequest) -> RetryFlow:
+    """Validate a request to retry a flow, including any steps that it marks as done, and return the command."""
     names = _parse_done_steps(request)
     result_json = request.done_result_json
     if result_json:
@@ -103,6 +104,7 @@ async def _parse_flow_retry(context: Context, call: Call, request: flow_pb.Retry
 
 
 def _parse_done_steps(request: flow_pb.RetryFlowRequest) -> tuple[str, ...]:
+    """Return the distinct names of the steps to mark as done, from either `done_step` or `done_steps`."""
     if request.done_step:
         if request.done_steps:
             raise invalid("done_steps", "cannot be combined with done_step; list every step in done_steps")
@@ -119,6 +121,9 @@ def _parse_done_steps(request: flow_pb.RetryFlowRequest) -> tuple[str, ...]:
 
 
 def _actor(call: Call) -> str:
-    """Name the caller in a note for people. Many people can share a token behind a proxy."""
+    """Return "TOKEN for USER", or only the token's name, for the note that says who marked a step as done.
+
+    The user is included because many people can share one token behind a proxy.
+    """
     token = call.caller.token_name
     return f"{token} for {call.user}" if token and call.user else token

@@ -86,7 +86,7 @@ async def delete_flow_template(
 async def run_flow_template(
     context: Context, call: Call, request: pb.RunFlowTemplateRequest
 ) -> pb.RunFlowTemplateResponse:
-    """Render a template and add its flow."""
+    """Start a run of a template. A dry run returns the rendered flow instead of adding it."""
     name = validate.queue(request.template, "template")
     command = RunTemplate(
         name,

@@ -63,28 +63,38 @@ def held_child(cache: Cache, db: Database, job: Job) -> Job | None:
 
 
 def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound | Rejection:
+    """Return a job with its descendants, starting from its flow's root if the query asks for that.
+
+    `node_only` and `subtree_only` are cheaper forms, which omit the counts of the whole flow.
+    """
     job = records.find_job(cache, db, query.ref)
     if job is None:
         return rejections.job_not_found(query.ref)
     if job.flow is None:
         return rejections.flow_not_found(query.ref)
     root = records.find_job(cache, db, job.flow) if query.from_root else None
-    source = astuple(_source(cache, db, job.flow, job.queue, query.allowed)) if query.include_source else ()
+    top = root or job  # There is no root unless the query asks for it and retention has kept it.
+    # These values fill the last fields of FlowFound, which are the same as those of RunSource.
+    source = astuple(_run_source(cache, db, job.flow, job.queue, query.allowed)) if query.include_source else ()
     if query.node_only:
-        (record,) = records.summaries(cache, db, [(root or job).number])
+        (record,) = records.summaries(cache, db, [top.number])
         step = next((graph_rows.decode_info(info) for _, info in db.run("graph_step_info", record.number)), None)
         return FlowFound(FlowTree(record, step=step), {}, *source)
     if query.subtree_only:
-        return FlowFound(_subtree(cache, db, query, (root or job).number), {}, *source)
+        return FlowFound(_subtree(cache, db, query, top.number), {}, *source)
     children: dict[int, list[tuple[int, str]]] = {}
     for child, parent, queue_id in sorted(db.run("flow_edges", job.flow.number)):
         children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))
     infos = graph_rows.infos(db, job.flow.number)
     steps = {number: info for number, (_, info) in infos.items()}
-    tree = flow.build_tree(query, (root or job).number, children, partial(records.summaries, cache, db), steps)
-    tree = graph_queries.with_items(db, tree) if steps else tree
-    tree = graph_queries.with_slot_waits(cache, db, tree, query.allowed) if cache.run_slot_watches else tree
-    return FlowFound(step_details.add_to(db, tree, now_ms), _progress(db, [job.flow], now_ms)[job.flow].counts, *source)
+    tree = flow.build_tree(query, top.number, children, partial(records.summaries, cache, db), steps)
+    if steps:
+        tree = graph_queries.with_items(db, tree)
+    if cache.run_slot_watches:
+        tree = graph_queries.with_slot_waits(cache, db, tree, query.allowed)
+    tree = step_details.add_to(db, tree, now_ms)
+    counts = _progress(db, [job.flow], now_ms)[job.flow].counts
+    return FlowFound(tree, counts, *source)
 
 
 def _subtree(cache: Cache, db: Database, query: GetFlow, top: int) -> FlowTree:
@@ -104,14 +114,19 @@ def _subtree(cache: Cache, db: Database, query: GetFlow, top: int) -> FlowTree:
     return flow.build_tree(query, top, children, partial(records.summaries, cache, db), steps)
 
 
-def _source(cache: Cache, db: Database, root: JobRef, queue: str, allowed: list[str] | None) -> RunSource:
-    """Return the inputs of a run. The caller needs every queue that they can reach."""
-    for name, *details in db.run("flow_source", root.number):
+def _run_source(cache: Cache, db: Database, root: JobRef, queue: str, allowed: list[str] | None) -> RunSource:
+    """Return the template, parameters and time that a run started with.
+
+    The result is empty if the flow has no template, or unless the caller may access every queue of the flow and of
+    its template, because the parameters can reach any of them.
+    """
+    for name, *details in db.run("flow_source", root.number):  # There is at most one row.
         edges = db.run("flow_edges", root.number) if allowed is not None else []
         queues = {queue, *(cache.queue_names[queue_id] for _, _, queue_id in edges)}
-        if not (
-            queue_scope.check_queues(sorted(queues), allowed) or definition_scopes.check_template(db, name, allowed)
-        ):
+        rejection = queue_scope.check_queues(sorted(queues), allowed) or definition_scopes.check_template(
+            db, name, allowed
+        )
+        if rejection is None:
             return RunSource(name, *details)
     return RunSource()
 
@@ -136,6 +151,7 @@ def _progress(db: Database, refs: list[JobRef], now_ms: int) -> dict[JobRef, _Pr
 
 
 def _summaries(cache: Cache, db: Database, query: GetFlows, now_ms: int) -> FlowsFound:
+    """Return a summary of each requested flow, in order. Flows that no longer exist are left out."""
     progress = _progress(db, query.flows, now_ms)
     loaded = records.summaries(cache, db, [ref.number for ref in progress])
     loaded = graph_queries.roots_with_slot_waits(cache, db, loaded, query.allowed)
@@ -143,7 +159,7 @@ def _summaries(cache: Cache, db: Database, query: GetFlows, now_ms: int) -> Flow
 
     def summarize(ref: JobRef) -> FlowSummary:
         root = roots[ref.number]
-        source = _source(cache, db, ref, root.queue, query.allowed) if query.include_source else RunSource()
+        source = _run_source(cache, db, ref, root.queue, query.allowed) if query.include_source else RunSource()
         return FlowSummary(
             root,
             progress[ref].started_at_ms,
@@ -208,6 +224,7 @@ class _Root(msgspec.Struct):
 
 
 def _list(cache: Cache, db: Database, query: ListFlows, now_ms: int) -> JobPage:
+    """Return one page of the roots of matching flows, with their waits for slots and their approval counts."""
     numbers, cursor = _select_roots(cache, db, query, now_ms)
     roots = graph_queries.roots_with_slot_waits(cache, db, records.summaries(cache, db, numbers), query.allowed)
     return JobPage(approval_queries.with_counts(db, roots), cursor)

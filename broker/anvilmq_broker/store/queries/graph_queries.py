@@ -55,14 +55,19 @@ def explain(db: Database, job: Job) -> Wait | None:
 
 
 def explain_slot(cache: Cache, db: Database, job: Job, allowed: list[str] | None) -> Wait | None:
-    """Return the wait of a held node that is in line for a slot, or whose graph is."""
+    """Describe the wait for a concurrency slot that is holding a node back, or return None if there is none.
+
+    The waiter is the node itself or a graph around it.
+    """
     around = db.run("slots_around", job.number) if cache.run_slot_watches else []
     waiting = [graph for graph, _, held in around if not held]
-    return _slot_waits(cache, db, waiting, allowed).get(min(waiting, default=0))
+    # The outermost waiter has the lowest number. No job has the number 0, so that finds nothing.
+    outermost = min(waiting, default=0)
+    return _slot_waits(cache, db, waiting, allowed).get(outermost)
 
 
 def with_slot_waits(cache: Cache, db: Database, tree: FlowTree, allowed: list[str] | None) -> FlowTree:
-    """Return a tree in which each graph that is in line for a slot has its wait."""
+    """Return the tree with `wait` filled in for each graph that is waiting for a concurrency slot."""
     watched = [node.job.number for node in step_details.walk(tree) if node.job.number in cache.run_slot_watches]
     waits = _slot_waits(cache, db, watched, allowed)
 
@@ -76,7 +81,7 @@ def with_slot_waits(cache: Cache, db: Database, tree: FlowTree, allowed: list[st
 def roots_with_slot_waits(
     cache: Cache, db: Database, roots: list[JobRecord], allowed: list[str] | None
 ) -> list[JobRecord]:
-    """Return the roots of flows, with the wait of each one that is in line for a slot."""
+    """Return the roots of flows, with `wait` filled in for each one that is waiting for a concurrency slot."""
     watched = [root.number for root in roots if root.number in cache.run_slot_watches]
     waits = _slot_waits(cache, db, watched, allowed)
     return [replace(root, wait=waits[root.number]) if root.number in waits else root for root in roots]

@@ -43,7 +43,10 @@ class CurrentLimits:
         self._specs: dict[str, _SpecWithLimit | None] = {}
 
     def max_holders(self, name: str, own_limit: int) -> int | None:
-        """Return the template's limit, None if it no longer has one, or the run's own limit if it was deleted."""
+        """Return how many runs the named template allows at once, or None if it has no limit.
+
+        If the template has been deleted, return `own_limit`, which is the limit stored with the run.
+        """
         if name not in self._specs:
             stored = self._db.scalar("get_template_spec", name)
             self._specs[name] = None if stored is None else _decode_spec(stored)
@@ -64,11 +67,13 @@ class RunCounts(NamedTuple):
 
 
 def render(db: Database, spec: TemplateSpec, runs: Sequence[int]) -> dict[int, RunLimit | Rejection]:
-    """Return the limit that each run would get if it started from this spec, which must have one."""
+    """Return the concurrency limit that each run would get from this spec, by job number. The spec must have one."""
     limit = spec.concurrency
     assert limit is not None
     if not runs or not list(substitution.names(limit.key)):
-        return dict.fromkeys(runs, template.limit_for_run(spec, {}, template.Run("", 0)))
+        # The key has no placeholders, or there are no runs, so no real parameters or run are needed.
+        unused_run = template.Run(id="", at_ms=0)
+        return dict.fromkeys(runs, template.limit_for_run(spec, {}, unused_run))
     definitions = graph_rows.definitions(db, runs)
     zone_of_scheduler = cache(partial(_zone_of, db))
     limits = {}
@@ -76,6 +81,7 @@ def render(db: Database, spec: TemplateSpec, runs: Sequence[int]) -> dict[int, R
         number, created_ms, at_ms, zone, scheduler, parameters, defaults, payload = row
         call = graph.step_of(definitions[number]).template
         if call is not None:
+            # This is a nested run, which keeps its parameters in its payload.
             given = _decode_object(payload or b"{}")
             zone = call.zone
         else:
@@ -89,12 +95,16 @@ def render(db: Database, spec: TemplateSpec, runs: Sequence[int]) -> dict[int, R
 
 
 def _zone_of(db: Database, scheduler: str) -> str:
+    """Return a scheduler's time zone, or an empty string, which means UTC, if the scheduler no longer exists."""
     stored = scheduler_rows.find(db, scheduler)
     return stored.definition.spec.time_zone if stored else ""
 
 
 def count_runs(db: Database, stored: template.Template) -> RunCounts:
-    """Examine up to 1,000 unfinished runs of a template that has a limit."""
+    """Count a template's unfinished runs that are outside its current limit, and those that are waiting for a slot.
+
+    A run is outside the limit unless it holds or awaits the slot that it would get now. Up to 1,000 runs are examined.
+    """
     runs = _unfinished_runs(db, stored.name)
     if not runs:
         return RunCounts()
@@ -113,6 +123,7 @@ def count_runs(db: Database, stored: template.Template) -> RunCounts:
 
 
 def _unfinished_runs(db: Database, name: str) -> list[int]:
+    """Return the job numbers of up to 1,000 unfinished runs of a template, including those nested in other flows."""
     runs = []
     outer_flows = set()
     for number, flow, root_template in db.run("template_users", name, _MAX_RUNS):

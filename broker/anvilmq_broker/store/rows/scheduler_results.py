@@ -17,18 +17,24 @@ _MAX_MESSAGE: Final = 256
 
 
 def record(db: Database, finished: list[Job]) -> None:
-    """Record jobs in the order in which they finished. Only single jobs and flow roots from a scheduler count."""
+    """Update each scheduler's last result, last success and consecutive failures from its finished runs.
+
+    `finished` must be in the order in which the jobs finished. Jobs without a scheduler or below a root are ignored.
+    """
+    # By scheduler number: the last state, its message, the time of the last success, and the failures since then.
     results: dict[int, tuple[int, str, int, int]] = {}
     for job in finished:
         if job.origin is None or job.level > 1:
             continue
         is_replaced = job.finish_reason == FinishReason.REPLACED
-        if is_replaced and not (job.starts or job.level):
+        is_unstarted_single_job = not job.starts and job.level == 0
+        if is_replaced and is_unstarted_single_job:
             continue  # The later run does the same work, so nothing has gone wrong.
         message = job.finish_message or ("a later run replaced it" if is_replaced else "")
         _, _, success_ms, failures = results.get(job.origin.number, (0, "", 0, 0))
         if job.state is State.COMPLETED:
-            success_ms, failures = job.finished_at_ms, 0
+            success_ms = job.finished_at_ms
+            failures = 0
         elif job.state is State.FAILED:
             failures += 1
         results[job.origin.number] = (int(job.state), message[:_MAX_MESSAGE], success_ms, failures)
@@ -38,13 +44,17 @@ def record(db: Database, finished: list[Job]) -> None:
 
 
 def _count_failures(db: Database, finished: list[Job]) -> None:
-    """Count every failed run, so that the operator can report one that a success has followed."""
+    """Add the failed runs to their schedulers' totals, with a separate total for backfills.
+
+    A success does not reset these totals, so the operator can still report a failure after a later run has succeeded.
+    """
     by_number: defaultdict[int, list[Job]] = defaultdict(list)
     backfills_by_name: defaultdict[str, list[Job]] = defaultdict(list)
     for job in finished:
         if job.origin is None or job.level > 1 or job.state is not State.FAILED:
             continue
         if job.origin.number == NO_SCHEDULER:
+            # A backfill run has only its scheduler's name, and not its number.
             backfills_by_name[job.origin.scheduler].append(job)
         else:
             by_number[job.origin.number].append(job)
@@ -57,6 +67,7 @@ def _count_failures(db: Database, finished: list[Job]) -> None:
 
 
 def _summarize(failed: list[Job]) -> tuple[int, str, int]:
+    """Return the number of failed runs, and the job ID and finish time of the latest one."""
     latest = failed[-1]
     return len(failed), ids.encode(latest.created_ms, latest.number), latest.finished_at_ms
 
@@ -87,6 +98,7 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
             tuple(sorted(waiting[name])),
             overdue_at_ms=overdue_ms,
             overdue=0 < overdue_ms <= now_ms,
+            # Each half of `counters` has a count, and the job ID and time of the latest failure.
             failures=_failed_runs(*counters[:3]),
             backfill_failures=_failed_runs(*counters[3:]),
         )

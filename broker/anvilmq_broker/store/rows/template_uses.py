@@ -59,11 +59,20 @@ def pinned_spec_hashes(db: Database, step: int) -> dict[str, str]:
 
 
 def record(db: Database, stored: template.Template) -> TemplateRecord:
-    """Return a template with the counts of its runs."""
+    """Return the record that describes a stored template, with counts of its unfinished runs. This writes nothing."""
+    # The runs are counted by the revision that they are pinned to. The empty revision has those that are not pinned.
     counts = dict[str, int](db.run("count_template_uses", stored.name, _MAX_COUNTED))
     old = {revision: count for revision, count in counts.items() if revision not in ("", stored.revision)}
     limited = run_limits.count_runs(db, stored) if stored.spec.concurrency else run_limits.RunCounts()
-    runs = TemplateRuns(counts[""], sum(old.values()), sorted(set(map(_spec_hash, old)) - {""}), *limited)
+    old_spec_hashes = sorted(set(map(_spec_hash, old)) - {""})  # A template without an owner has no spec hash.
+    runs = TemplateRuns(
+        unpinned=counts[""],
+        outdated=sum(old.values()),
+        outdated_spec_hashes=old_spec_hashes,
+        uncounted=limited.uncounted,
+        waiting=limited.waiting,
+        oldest_waiting_job_id=limited.oldest_waiting_job_id,
+    )
     has_counts = runs.unpinned or runs.outdated or runs.uncounted or runs.waiting
     return replace(template.record(stored), runs=runs if has_counts else None)
 

@@ -147,7 +147,7 @@ class JobWriter:
         return first
 
     def put_flow(self, root: int) -> None:
-        """Buffer the row for a new flow that has no template."""
+        """Buffer the row for a new flow that has no template. The columns that describe a template's run are NULL."""
         self._flows.append((root, None, None, None, None, None, None))
 
     def put_run(self, root: int, source: RunSource) -> None:

@@ -9,12 +9,17 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 class Ancestry:
-    """The edges from some jobs up to their roots. `owners` are the ancestors that have the OWNER flag."""
+    """The edges from some jobs up to the roots of their flows.
+
+    Attributes:
+        owners: The ancestors that have the OWNER flag, which are graphs that decide when their children may start.
+    """
 
     def __init__(self, tx: Transaction, jobs: Iterable[Job]) -> None:
         self.owners: set[int] = set()
         self._parents: dict[int, int] = {}
         self._keys: dict[int, str] = {}
+        # A root has level 1, so only the jobs below that level have parents.
         children = sorted({job.number for job in jobs if job.level > 1})
         if not children:
             return

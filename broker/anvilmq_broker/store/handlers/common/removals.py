@@ -82,12 +82,14 @@ def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
 
 
 def _release_resources(tx: Transaction, job: Job) -> list[Effect]:
+    """Log a job's deletion, release its lease, deduplication ID, caller and queue position, and return the effects."""
     queue = tx.get_or_create_queue(job.queue)
     effects: list[Effect] = [protocol.Removed(job.number, job.created_ms)]
     if job.token is not None:
         cause = InterruptCause.REMOVED
         effects.append(protocol.Interrupted(job.number, job.created_ms, job.token, cause))
-        effects.append(protocol.Freed(job.queue, job.name, job.number, job.token, 0, job.started_at_ms))
+        no_outcome = 0  # The metrics do not count the interrupted attempt.
+        effects.append(protocol.Freed(job.queue, job.name, job.number, job.token, no_outcome, job.started_at_ms))
         tx.staged.ended.add(job.token)
     log_removal(job, tx.log)
     if job.deduplication is not None and not job.terminal:

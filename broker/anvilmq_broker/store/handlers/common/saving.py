@@ -32,10 +32,12 @@ def save(tx: Transaction, change: Change) -> list[Effect]:
 
 
 def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False) -> list[Effect]:
-    """Save changes in bulk. Unlike `save`, this does not update parents.
+    """Save changes in bulk and return their effects. Unlike `save`, this does not update parents.
 
-    Failures that are `copied` from another system halt no group and cause no follow-up job.
+    `copied` means that the jobs were imported from another system. Their failures then halt no group, and add no
+    follow-up job.
     """
+    # A successor is a job that must stay out of the ready queue until its running duplicate finishes.
     changes = [deduplication.keep_as_successor(change) if change.job.successor else change for change in changes]
     # A job can change several times. Its row goes straight from the first state to the last.
     stored = {change.job.number: change.before for change in reversed(changes)}
@@ -62,7 +64,9 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
 
 def _save_attempts(tx: Transaction, changes: Sequence[Change]) -> None:
     """Add the attempts that have ended to their jobs' histories."""
-    ends = [(change.job, change.attempt_end) for change in changes if change.attempt_end and _is_kept(change)]
+    ends = [
+        (change.job, change.attempt_end) for change in changes if change.attempt_end and _belongs_in_history(change)
+    ]
     if not ends:
         return
     tx.db.run_rows("insert_attempts", [job_rows.attempt_row(job.number, end) for job, end in ends])
@@ -70,14 +74,18 @@ def _save_attempts(tx: Transaction, changes: Sequence[Change]) -> None:
         error = end.record.error
         has_lost_handler = error is not None and error.type == "HandlerRemoved"
         if has_lost_handler and job.graph_flags and job.terminal:
+            # The step's handler no longer exists, so its failure must fail the graph even if the step is optional.
             graph_rows.require(tx.db, job.number)
     long_histories = [job.number for job, _ in ends if job.starts > retention.ATTEMPTS_KEPT]
     if long_histories:
         tx.db.run_each("trim_attempts", long_histories, retention.ATTEMPTS_KEPT)
 
 
-def _is_kept(change: Change) -> bool:
-    """Return whether an attempt is stored. Suspensions and repeated holds would displace the job's errors."""
+def _belongs_in_history(change: Change) -> bool:
+    """Return whether to store an ended attempt in its job's history.
+
+    Suspensions and repeated holds are left out, because they would push the job's errors out of the limited history.
+    """
     assert change.attempt_end is not None
     if change.attempt_end.record.outcome == AttemptOutcome.SUSPENDED:
         return False
@@ -94,7 +102,7 @@ def _save_results(tx: Transaction, changes: Sequence[Change]) -> None:
 
 
 def _react_to_failures(tx: Transaction, finished: Sequence[Job]) -> None:
-    """Halt the groups of failed jobs, and prepare their follow-up jobs."""
+    """Record failures in their groups, which may halt, and prepare follow-up jobs for unsuccessful jobs."""
     unsuccessful = [job for job in finished if job.state is not State.COMPLETED]
     if not unsuccessful:
         return
@@ -121,15 +129,22 @@ def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
 
 
 def note_finished_steps(tx: Transaction, jobs: Sequence[Job]) -> None:
-    """Have the dependents and the slots of these jobs examined after the handler, and release their templates."""
+    """Stage finished jobs, so that their slots and dependent steps are examined later in the transaction.
+
+    The graphs among them also stop counting as users of their templates.
+    """
     tx.staged.ended_watches |= tx.watched_by_run_slots(job.number for job in jobs)
+    # A graph is either an owner of steps, or a root (level 1) that no worker runs.
     graphs = [job.number for job in jobs if job.graph_flags & OWNER or (job.is_jobless and job.level == 1)]
     template_uses.end(tx.db, graphs)
     tx.staged.finished_steps += [job.number for job in jobs if job.graph_flags and job.level > 1]
 
 
 def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
-    """Prepare follow-up jobs. They are added after the handler, which may be numbering new jobs of its own."""
+    """Prepare the follow-up jobs for dead-letter queues.
+
+    They are added after the current command, because that may be assigning numbers to new jobs of its own.
+    """
     settings = {job.queue: tx.controls(tx.get_or_create_queue(job.queue)).settings for job in failed}
     followed = {job.number: job for job in failed if dead_letters.applies(job, settings[job.queue])}
     if not followed:
@@ -152,6 +167,7 @@ def _update_derived_state(tx: Transaction, change: Change) -> None:
         tx.count(queue.id, after.state, 1)
     change.log_event(tx.log)
     if before.ready_at_ms is not None:
+        # The job may have been first in its queue, so the cached time must be read again.
         tx.set_next_ready_at(queue, UNKNOWN)
     if change.ended:
         _count_own(tx, queue, after, 1)
@@ -161,6 +177,7 @@ def _update_derived_state(tx: Transaction, change: Change) -> None:
             tx.staged.ended_calls.append(after.number)
     else:
         if before.terminal and not after.terminal:
+            # A retry takes the job out of the count of finished jobs that have their own retention.
             _count_own(tx, queue, before, -1)
         if after.ready_at_ms is not None and not after.group_id:
             tx.mark_queued(queue, after.ready_at_ms)

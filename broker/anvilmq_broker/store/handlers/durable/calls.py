@@ -40,12 +40,13 @@ def record(tx: Transaction, caller: Job, children: dict[str, JobRef]) -> None:
 
 
 def called_jobs(tx: Transaction, job: Job) -> list[Job]:
-    """Return the children that a job called and their descendants, which a restart deletes (rule 10.6)."""
+    """Return the jobs that a durable handler has called, with their descendants. A restart deletes them (rule 10.6)."""
     stored = checkpoint_rows.load(tx.db, [job.number], steps=False)[job.number]
     children = tx.load_many([checkpoint.child.number for checkpoint in stored if checkpoint.child])
     called: list[Job] = []
     while children:
         trees = subtrees.load(tx, children)
         called += trees.jobs
+        # One load may cover only the first few children, which it returns as `tops`.
         children = children[len(trees.tops) :]
     return called

@@ -16,7 +16,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def run_next(tx: Transaction, _command: RunDeferred) -> Applied:
-    """Execute the oldest task, if there is one."""
+    """Remove the oldest deferred task, if there is one, and execute it."""
     if tx.staged.deferred.by_id:
         task_id, task = next(iter(tx.staged.deferred.by_id.items()))
         tx.staged.deferred, payload = tx.staged.deferred.take(tx.db, task_id)

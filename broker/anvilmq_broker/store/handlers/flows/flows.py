@@ -162,7 +162,10 @@ def create(
     parameters_json: str = "",
     run: Run | None = None,
 ) -> int:
-    """Buffer a validated flow and return the number of its root."""
+    """Buffer a validated flow in `writer`, append to `effects`, and return the job number of the flow's root.
+
+    `nodes` starts with the root. A run of a template needs `template`, `parameters_json` and `run` together.
+    """
     root = JobRef(tx.staged.next_number, tx.now_ms)
     if template is None:
         writer.put_flow(root.number)
@@ -172,6 +175,7 @@ def create(
         zone = run.zone or localtime.DEFAULT_ZONE
         source = RunSource(template.name, parameters_json, defaults, template.spec.version, run.at_ms, zone)
         writer.put_run(root.number, source)
+    # A root that has a step definition makes the flow a graph. Otherwise it is a tree of jobs.
     if nodes[0].step is not None:
         if template is not None:
             template_uses.begin(tx.db, root.number, template)

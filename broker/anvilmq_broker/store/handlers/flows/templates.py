@@ -39,13 +39,14 @@ def upsert(tx: Transaction, group: list[UpsertTemplate]) -> list[Applied]:
 
 
 def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | Rejection:
+    """Validate a template and store it, unless it is unchanged or this is a dry run."""
+    # Named slots are shared between templates, so a caller that is restricted to some queues cannot use them.
     if command.allowed is not None and command.spec.concurrency and command.spec.concurrency.name:
         return rejections.shared_slots_not_authorized()
     if (rejection := rendering.check(tx, command.spec)) is not None:
         return rejection
-    if isinstance(
-        nodes := flows.composer(tx, command.allowed).prepare(command.spec.nodes, storing=command.name), Rejection
-    ):
+    nodes = flows.composer(tx, command.allowed).prepare(command.spec.nodes, storing=command.name)
+    if isinstance(nodes, Rejection):
         return nodes
     command = replace(command, spec=replace(command.spec, nodes=nodes))
     stored = template_rows.find(tx.db, command.name)
@@ -54,12 +55,14 @@ def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | 
     decision = template.upsert(stored, command, tx.now_ms)
     if isinstance(decision, Rejection):
         return decision
-    if not command.dry_run and decision.after is not stored:
+    has_changed = decision.after is not stored
+    if has_changed and not command.dry_run:
         if stored is not None:
             tx.db.run("keep_template_revision", stored.name, stored.revision)
         template_rows.save(tx.db, decision.after)
         definition_scopes.record_template(tx.db, command.name)
         if stored is None or stored.spec.concurrency != command.spec.concurrency:
+            # The new limit may let waiting runs start.
             slots.review(tx, ReviewSlots(command.name))
     return UpsertedTemplate(template_uses.record(tx.db, decision.after), decision.outcome)
 
@@ -79,6 +82,7 @@ def delete(tx: Transaction, group: list[DeleteTemplate]) -> list[Applied]:
 
 
 def _delete_one(tx: Transaction, command: DeleteTemplate) -> DeletedTemplate | Rejection:
+    """Delete a template, unless it has another owner, or a scheduler uses it and the command does not force it."""
     stored = template_rows.find(tx.db, command.name)
     if stored is None:
         return DeletedTemplate(False) if command.allow_missing else rejections.template_not_found(command.name)
@@ -89,10 +93,11 @@ def _delete_one(tx: Transaction, command: DeleteTemplate) -> DeletedTemplate | R
         return rejection
     if command.owner is not None and not ownership.is_owner(stored.owner, command.owner):
         return DeletedTemplate(False)
-    user = tx.db.scalar("user_of_template", command.name)
-    if user and not command.force:
-        return rejections.template_in_use(command.name, user)
+    scheduler = tx.db.scalar("user_of_template", command.name)
+    if scheduler and not command.force:
+        return rejections.template_in_use(command.name, scheduler)
     definition_scopes.record_template(tx.db, command.name)
+    # Unfinished runs that are pinned to this revision still need a copy of it.
     tx.db.run("keep_template_revision", stored.name, stored.revision)
     tx.db.run("delete_template", command.name)
     if stored.spec.concurrency is not None:
@@ -111,7 +116,10 @@ def release(tx: Transaction, command: ReleaseDefinition) -> Applied:
 
 
 def run(tx: Transaction, command: RunTemplate) -> Applied:
-    """Render a template and add the resulting flow."""
+    """Render a template and add the resulting flow. A repeated run key returns the earlier run instead.
+
+    A dry run makes the same checks but ignores the run key, and returns the rendered nodes without adding them.
+    """
     stored = template_rows.find(tx.db, command.name)
     if stored and (rejection := queue_scope.check_queues(stored.spec.queues, command.allowed)) is not None:
         return Applied(rejection, [])
@@ -119,16 +127,18 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
     key = template.run_key(command.name, command.run_key) if command.run_key and not command.dry_run else ""
     if key and (earlier := _find_run(tx, command, key, request_digest)) is not None:
         return Applied(earlier, [])
-    if (rejection := template.check_run(stored, command)) is not None or stored is None:
-        assert rejection is not None
+    if (rejection := template.check_run(stored, command)) is not None:
         return Applied(rejection, [])
-    name = template.DRY_RUN if command.dry_run else ids.encode(tx.now_ms, tx.staged.next_number)
-    run_info = template.Run(name, command.run_time_ms or tx.now_ms, command.time_zone)
+    assert stored is not None, "check_run rejects a missing template"
+    # The run's ID is the job ID that its root is about to get.
+    run_id = template.DRY_RUN if command.dry_run else ids.encode(tx.now_ms, tx.staged.next_number)
+    run_info = template.Run(run_id, command.run_time_ms or tx.now_ms, command.time_zone)
     nodes = rendering.render(tx, stored, command.parameters_json, run_info, command.headers)
     if not isinstance(nodes, Rejection):
         nodes = flows.composer(tx, command.allowed).prepare(nodes, zone=command.time_zone)
     if isinstance(nodes, Rejection):
         return rendering.to_applied(nodes)
+    # The root, which is the first node, stores the required version and the run key.
     if command.version and nodes[0].step is not None:
         nodes[0] = replace(nodes[0], step=replace(nodes[0].step, version=command.version))
     if key:
@@ -145,6 +155,7 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
     )
     writer.flush()
     if not command.is_reported:
+        # The caller will not report a failure of this run, so the template must count it.
         tx.db.run("mark_direct_run", root)
     if key:
         root_job = nodes[0].job

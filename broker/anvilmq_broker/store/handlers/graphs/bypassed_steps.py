@@ -17,14 +17,17 @@ from anvilmq_common import bypasses
 
 
 class BypassWarnings:
-    """Checks the skipped steps of one wave. It reads each graph's steps at most once."""
+    """Checks the steps that were skipped in one pass over graph nodes. It reads each graph's steps at most once."""
 
     def __init__(self, tx: Transaction) -> None:
         self._tx = tx
         self._graphs: dict[int, list[bypasses.Links]] = {}
 
     def check(self, skipped: Job, node: NewNode, dependencies: Sequence[Outcome]) -> None:
-        """Add a warning to the run's log if the run continues past this step."""
+        """Warn in the run's log if a step was skipped because an optional step failed, and a later step still runs.
+
+        `node` is the definition of the skipped step.
+        """
         if skipped.finish_reason != FinishReason.CONDITION_NOT_MET:
             return
         uses = graph.step_of(node).uses
@@ -32,7 +35,7 @@ class BypassWarnings:
             has_failed = not outcome.completed and outcome.reason not in step_rules.SKIPPED
             if not (outcome.optional and has_failed and outcome.name in uses):
                 continue
-            later = bypasses.step_after_skip(self._steps_beside(skipped), outcome.name, _links(node))
+            later = bypasses.step_after_skip(self._steps_of_same_graph(skipped), outcome.name, _links(node))
             if later is not None:
                 problem = (
                     f"step {node.key!r} was skipped, because the optional step {outcome.name!r} {outcome.verb}, "
@@ -41,7 +44,8 @@ class BypassWarnings:
                 reports.warn_in_flow(self._tx, skipped, f"{problem}; {bypasses.remedy(outcome.name)}")
                 return
 
-    def _steps_beside(self, step: Job) -> list[bypasses.Links]:
+    def _steps_of_same_graph(self, step: Job) -> list[bypasses.Links]:
+        """Return the links of every step in this step's graph, except its clean-up steps. They are cached by graph."""
         db = self._tx.db
         ((_, owner),) = db.run_each("graphs_of_steps", [step.number])
         if owner not in self._graphs:
@@ -53,6 +57,7 @@ class BypassWarnings:
 
 
 def _links(node: NewNode) -> bypasses.Links:
+    """Describe which steps a step waits for, needs the results of, and tests in its `when` condition."""
     step = graph.step_of(node)
     tested: set[str] = set()
     if step.when is not None:

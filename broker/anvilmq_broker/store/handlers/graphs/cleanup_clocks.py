@@ -35,6 +35,7 @@ class _Node(NamedTuple):
 
     @property
     def awaits_slot(self) -> bool:
+        """Whether this graph is waiting for a slot. It has not let its steps start, and a timer limits its wait."""
         return self.graph_flags & _UNOPENED == _UNOPENED and self.has_timer
 
 
@@ -42,25 +43,31 @@ _Children = defaultdict[int, list[_Node]]
 
 
 def note_waiter(tx: Transaction, job: Job) -> None:
-    """Have a flow reviewed, because one of its graphs has joined a line and may be part of a clean-up."""
+    """Mark the flow of a graph that now waits for a slot for `review`. Only a nested graph can be in a clean-up."""
     if job.flow is not None and job.level > 1:
         tx.staged.waiting_cleanups[job.flow.number] = True
 
 
 def review(tx: Transaction, jobs: Iterable[Job]) -> list[Effect]:
-    """Stop or restart the clocks in the flows of these jobs."""
+    """Stop or restart the clean-up clocks in the flows of these jobs, where clean-up may be waiting for a slot."""
     staged = tx.staged.waiting_cleanups
     cached = tx.cache.waiting_cleanups
     if not staged and not cached:
         return []
     effects: list[Effect] = []
     for flow in sorted({job.flow.number for job in jobs if job.flow}):
-        if staged.get(flow, flow in cached):
+        # This transaction's changes override the committed state.
+        may_be_waiting = staged.get(flow, flow in cached)
+        if may_be_waiting:
             effects += _review_flow(tx, flow)
     return effects
 
 
 def _review_flow(tx: Transaction, flow: int) -> list[Effect]:
+    """Stop the clock of each graph in a flow whose clean-up only waits for slots, and let the other clocks run.
+
+    This also records whether the flow still has such a waiter, and so needs further reviews.
+    """
     rows = tx.db.run("unfinished_nodes_of_flow", flow)
     tx.staged.graph_work += len(rows) // graph_rows.ROWS_PER_UNIT
     children: _Children = defaultdict(list)
@@ -77,7 +84,8 @@ def _review_flow(tx: Transaction, flow: int) -> list[Effect]:
         nodes = list(_with_descendants(steps, children))
         waiters = [node.number for node in nodes if node.awaits_slot]
         is_working = any(_is_working(node, children) for node in nodes)
-        effects += _set_clock(tx, owner, [] if is_working else waiters)
+        blocking_waiters = [] if is_working else waiters
+        effects += _set_clock(tx, owner, blocking_waiters)
         if waiters:
             has_waiters = True
     tx.staged.waiting_cleanups[flow] = has_waiters
@@ -91,7 +99,7 @@ def _with_descendants(nodes: list[_Node], children: _Children) -> Iterator[_Node
 
 
 def _is_working(node: _Node, children: _Children) -> bool:
-    """Return whether a node has started, and is not just waiting for its children."""
+    """Return whether a node is running or free to run, rather than waiting for its children or held by its graph."""
     if node.state == State.ACTIVE:
         return True
     if children[node.number]:
@@ -100,14 +108,19 @@ def _is_working(node: _Node, children: _Children) -> bool:
 
 
 def _set_clock(tx: Transaction, number: int, waiters: list[int]) -> list[Effect]:
-    """Stop a graph's clock if its clean-up consists only of these waiters, and otherwise let it run."""
+    """Stop a graph's clean-up clock if there are `waiters`, and restart it if there are none.
+
+    `waiters` are the nested runs that the clean-up is blocked on, because they are waiting for slots.
+    """
     ((left_ms, pause_left_ms),) = tx.db.run("get_cleanup_clock", number)
     is_stopped = left_ms is not None
-    if is_stopped == bool(waiters):
+    should_be_stopped = bool(waiters)
+    if is_stopped == should_be_stopped:
         return []
     (owner,) = tx.load_many([number])
     clock = cleanup.Clock(owner.expires_at_ms, left_ms, pause_left_ms)
-    if waiters:
+    if should_be_stopped:
+        # The clock may pause for as long as the first waiter may wait for its slot.
         (first_waiter,) = graph_rows.definitions(tx.db, waiters[:1]).values()
         limit = graph.step_of(first_waiter).concurrency
         clock = clock.stopped(limit.wait_ms if limit else 0, tx.now_ms)

@@ -106,18 +106,25 @@ class Expander:
     def _render(
         self, job: Job, node: NewNode, parameters: bytes, revisions: Mapping[str, str]
     ) -> list[NewNode] | Rejection:
-        call, limits = graph.step_of(node).template, self._tx.limits
+        """Render the nodes of the template that a step runs, or return a rejection.
+
+        `revisions` has the revision that the run is pinned to, by template name. Other templates use their current one.
+        """
+        call = graph.step_of(node).template
+        limits = self._tx.limits
         assert call is not None
         assert job.flow is not None
         composer = composition.Composer(lambda name: self._find(name, revisions.get(name, "")), call.allowed, limits)
         if isinstance(spec := composer.load(node), Rejection):
             return spec
+        # A nested run is for the same time as its flow: a scheduler's tick, a requested time, or the flow's creation.
         if job.origin is not None:
             at_ms = job.origin.tick_ms
         else:
             at_ms = self._tx.db.scalar("flow_run_time", job.flow.number) or job.flow.created_ms
         run = template.Run(ids.encode(job.created_ms, job.number), at_ms, call.zone)
-        stored = template.Template(call.name, spec, "", 0, 0)
+        # Rendering reads only the spec, so the other fields are placeholders.
+        stored = template.Template(call.name, spec, content_hash="", created_ms=0, updated_ms=0)
         given = without_nulls(spec.parameters, parameters).decode()
         nodes = template.render(stored, given, run, limits, node.job.headers)
         return nodes if isinstance(nodes, Rejection) else composer.prepare(nodes, zone=call.zone)

@@ -29,7 +29,7 @@ _GRANTS_PER_REVIEW: Final = 200
 
 
 def check_nesting(tx: Transaction, job: Job, limit: RunLimit | None) -> Rejection | None:
-    """Reject a nested or called run that could wait for a graph that is waiting for it."""
+    """Reject a nested or called run that needs the same slot as a run around it, because they could deadlock."""
     if limit is None:
         return None
     enclosing_slots = {slot for _, slot, _ in tx.db.run("slots_around", job.number)}
@@ -40,23 +40,24 @@ def check_nesting(tx: Transaction, job: Job, limit: RunLimit | None) -> Rejectio
 
 
 def take(tx: Transaction, job: Job, limit: RunLimit) -> bool:
-    """Put a graph in line unless it is there already, and return whether it may start."""
-    held = tx.db.scalar("holds_slot", job.number)
+    """Request a slot for a graph, and return whether it may start now. If not, it keeps its place in line."""
+    held = tx.db.scalar("holds_slot", job.number)  # None if the graph neither holds a slot nor is in line.
     if held is not None:
         return bool(held)
     limits = CurrentLimits(tx.db)
     if limits.max_holders(limit.template, limit.limit) is None:
-        return True
+        return True  # The template no longer has a limit.
     slot = slots.digest(limit)
     tx.db.run("join_slot_line", job.number, slot, limit.template, limit.limit, tx.now_ms)
     tx.staged.run_slot_watches[job.number] = True
     granted = _grant(tx, slot, limits)
+    # Any other graphs that got a slot must be examined, so that they start too.
     tx.staged.graph_nodes.update(granted - {job.number})
     return job.number in granted
 
 
 def has_room(tx: Transaction, slot: str, runs: int, max_holders: int) -> bool:
-    """Return whether this many more runs would get a slot at once."""
+    """Return whether `runs` more runs would all get a slot at once. They never overtake a run that is waiting."""
     if tx.db.run("first_slot_waiters", slot, 1):
         return False
     holders: int = tx.db.scalar("count_slot_holders", slot)
@@ -72,7 +73,10 @@ def jobs_in_held_slots(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
 
 
 def release_finished(tx: Transaction) -> None:
-    """Examine the graphs whose watched jobs have ended, and pass on the slots of those that have no unfinished job."""
+    """Free the slots of graphs that have no unfinished job left, after their watched jobs have ended.
+
+    A holder that still has an unfinished job watches that job instead.
+    """
     staged = tx.staged
     ended = sorted(staged.ended_watches)
     staged.ended_watches = set()
@@ -91,12 +95,12 @@ def release_finished(tx: Transaction) -> None:
 
 
 def release(tx: Transaction, graphs: Sequence[int]) -> None:
-    """Take graphs out of their slots or lines, and have the next waiters examined."""
+    """Remove graphs from their slots or lines, and grant the freed slots to the next waiters."""
     if not graphs:
         return
     freed = {slot for (slot,) in tx.db.run_each("delete_slots", graphs)}
     if freed and tx.staged.pinned:
-        # Retention keeps the parents inside a nested run for as long as that run holds a slot.
+        # Retention pinned the finished parents inside these runs while they held slots. They may now be deleted.
         pinned = {number for (number,) in tx.db.run_each("pinned_jobs_of_graphs", graphs)}
         if pinned:
             pins.unpin(tx, sorted(pinned))
@@ -113,11 +117,15 @@ def review(tx: Transaction, task: ReviewSlots) -> None:
     if not tx.has_run_slots:
         return
     rows = tx.db.run("slots_page", task.after, _ROWS_PER_REVIEW)
-    next_after = rows[-1][0] if len(rows) == _ROWS_PER_REVIEW else None
+    next_after: int | None = None  # The position at which the next task continues, or None if this is the last.
+    if len(rows) == _ROWS_PER_REVIEW:
+        next_after, *_ = rows[-1]
     waiters = {graph: slot for graph, slot, template, held in rows if template == task.template and not held}
     limits = CurrentLimits(tx.db)
-    if waiters and limits.max_holders(task.template, 1) is None:
-        # They leave the line instead of getting slots, because a shared line can have other templates' runs in front.
+    # `own_limit` is returned only for a deleted template. Any number will do, because only None matters here.
+    if waiters and limits.max_holders(task.template, own_limit=1) is None:
+        # The limit was removed. The waiters leave the line instead of getting slots, because a shared line can have
+        # other templates' runs in front.
         release(tx, list(waiters))
         tx.staged.graph_nodes.update(waiters)
     else:
@@ -125,7 +133,7 @@ def review(tx: Transaction, task: ReviewSlots) -> None:
         for slot in dict.fromkeys(waiters.values()):
             granted |= _grant(tx, slot, limits)
             if len(granted) >= _GRANTS_PER_REVIEW:
-                next_after = task.after
+                next_after = task.after  # The next task repeats this page, to reach its remaining lines.
                 break
         tx.staged.graph_nodes |= granted
     if next_after is not None:

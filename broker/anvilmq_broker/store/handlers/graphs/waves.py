@@ -54,9 +54,13 @@ class Task(NamedTuple):
 
 
 class Wave:
-    """Plans a task for each node, loads what the tasks need, and runs them. Tasks that do not fit are noted again."""
+    """One pass over a set of graph nodes. It plans a task for each node, loads what the tasks need, and runs them.
+
+    A wave has a budget, in units of work. The nodes that do not fit are left in `graph_nodes` for a later wave.
+    """
 
     def __init__(self, tx: Transaction, numbers: list[int], units: int) -> None:
+        """Load the nodes with these job numbers, and the outcomes of their dependencies, steps and items."""
         self._tx = tx
         self._units = max(units, _MIN_UNITS)
         self._spent = 0
@@ -64,7 +68,8 @@ class Wave:
         self._definitions = graph_rows.definitions(tx.db, numbers)
         steps = {number: graph.step_of(node) for number, node in self._definitions.items()}
         dependents = [number for number in numbers if steps[number].depends_on]
-        # An owner has nothing to do until only its clean-up steps remain.
+        # An owner is a node that contains steps. Once it has started, it has nothing to do until only its clean-up
+        # steps remain. `pending` counts a node's unfinished children, plus one for its graph's hold on it.
         owners = [
             number
             for number, job in self._jobs.items()
@@ -82,7 +87,9 @@ class Wave:
             tx.db.run_each("dependency_outcomes", dependents) if dependents else []
         )
         self._children = graph_rows.outcomes([*step_rows, *item_rows])
+        # These are the steps that a completed step depends on, so they are not the last steps of their graph.
         self._followed = {number for _, number, *_, completed_dependent in step_rows if completed_dependent}
+        # A received signal is stored as a checkpoint, which makes the node durable.
         signalled = [
             number for number in numbers if steps[number].kind is StepKind.SIGNAL and self._jobs[number].durable
         ]
@@ -94,18 +101,19 @@ class Wave:
         self._expander = expansion.Expander(tx, self._effects)
 
     def run(self) -> list[Effect]:
-        """Process the nodes and return the effects."""
+        """Run the tasks that fit in the budget, save their changes, and return the effects."""
         tx = self._tx
         tasks = self._affordable([task for job in self._jobs.values() if (task := self._plan(job))])
         self._jobs |= {job.number: job for job in tx.load_many([number for task in tasks for number in task.jobs])}
         results = outcomes.results(tx, {outcome.number for task in tasks for outcome in task.inputs})
-        self._spent = 0
+        self._spent = 0  # Loading and running each get the whole budget.
         for task in tasks:
             if self._is_exhausted(task.job):
                 continue
             try:
                 task.act({outcome.name: results[outcome.number] for outcome in task.inputs})
             except expansion.Blocked:
+                # The node cannot be expanded yet. Leave it and the remaining tasks to a later wave.
                 self._spent = self._units
                 tx.staged.graph_nodes.add(task.job.number)
             except SubstitutionError as error:
@@ -160,27 +168,36 @@ class Wave:
         return self._spent >= self._units
 
     def _plan(self, job: Job) -> Task | None:
-        node, now = self._definitions[job.number], self._tx.now_ms
-        step, dependencies = graph.step_of(node), self._dependencies[job.number]
-        if step.kind in _OWNERS and not job.graph_flags & UNRESOLVED:
+        """Return the task that moves a node forward, or None if it has nothing to do yet."""
+        node = self._definitions[job.number]
+        now = self._tx.now_ms
+        step = graph.step_of(node)
+        dependencies = self._dependencies[job.number]
+        is_running_graph = step.kind in _OWNERS and not job.graph_flags & UNRESOLVED
+        if is_running_graph:
             return self._plan_owner(job, step)
         if job.is_stopping:
-            return Task(job, lambda _: self._open(job, node, b"")) if job.graph_flags & OWNER else self._plan_stop(job)
+            if job.graph_flags & OWNER:
+                # The graph was stopped before it started. It is opened anyway, so that its children can finish.
+                return Task(job, lambda _: self._open(job, node, parameters=b""))
+            return self._plan_stop(job)
         if step.in_loop:
+            # An item that runs a template waits until its loop has started it.
             return Task(job, lambda _: self._open_item(job, node)) if job.started_at_ms else None
         uses = {*step.uses, *step.reads}
         inputs = [outcome for outcome in dependencies if outcome.completed and outcome.name in uses]
-        if not (job.is_jobless and job.started_at_ms):
+        is_running_loop_or_approval = job.is_jobless and job.started_at_ms
+        if not is_running_loop_or_approval:
             change = step_rules.skip_for_dependencies(job, step, dependencies, now)
             if (change := change or step_rules.check_inputs(job, inputs, now)) is not None:
                 return Task(job, lambda _: self._end_unstarted(change, node))
             return Task(job, partial(self._start, job, node), inputs)
         if step.kind is StepKind.SIGNAL:
-            return None
+            return None  # The approval is still waiting for its signal.
         return self._plan_items(job, node, inputs)
 
     def _end_unstarted(self, change: Change, node: NewNode) -> None:
-        """Skip or fail a step. Warn of a skip that does not fail the flow, and could therefore go unnoticed."""
+        """Skip or fail a step before it starts, and warn in the run's log if that could go unnoticed."""
         self._changes.append(change)
         job = change.job
         step = graph.step_of(node)
@@ -188,6 +205,7 @@ class Wave:
         if not step.cleanup:
             self._bypass_warnings.check(job, node, dependencies)
         elif any(outcome.name in step.uses and not outcome.completed for outcome in dependencies):
+            # The clean-up step cannot run, because it needs the result of a step that did not complete.
             reports.warn_in_flow(self._tx, job, f"clean-up step {node.key!r}: {job.finish_message}")
 
     def _plan_owner(self, job: Job, step: Step) -> Task | None:
@@ -302,8 +320,14 @@ class Wave:
         self._open(job, replace(node, job=replace(node.job, data=parameters)), parameters)
 
     def _open(self, job: Job, node: NewNode, parameters: bytes) -> None:
-        """Let an owner's children proceed once it has a slot. A template is expanded, unless it has its children."""
-        step, children, created = graph.step_of(node), self._children[job.number], 0
+        """Start a graph so that its steps can proceed, or put it in line if it must wait for a concurrency slot.
+
+        A step that runs a template first gets that template's steps as children, unless it has them already. A graph
+        that is being stopped gets no new children, and needs no slot.
+        """
+        step = graph.step_of(node)
+        children = self._children[job.number]
+        created = 0
         if not children and not job.is_stopping:
             step, created, cost = self._expander.add_template(job, node, parameters)
             self._set_payload(job, parameters)
@@ -316,9 +340,10 @@ class Wave:
                 cleanup_clocks.note_waiter(self._tx, job)
             return
         self._changes.append(step_rules.start(job, self._tx.now_ms, new_items=created, timeout_ms=step.timeout_ms))
-        self._tx.staged.graph_nodes.update(
-            () if created else [job.number], (one.number for one in children if one.unfinished)
-        )
+        if not created:
+            # No new child will finish and trigger the graph, so examine it again in case it has nothing left to do.
+            self._tx.staged.graph_nodes.add(job.number)
+        self._tx.staged.graph_nodes.update(child.number for child in children if child.unfinished)
 
     def _begin_cleanup(self, job: Job, step: Step) -> None:
         self._changes.append(cleanup.begin(job, step.cleanup_limit_ms, self._tx.now_ms))

@@ -149,8 +149,14 @@ def _detach(tx: Transaction, rows: list[Row]) -> tuple[list[Row], list[Effect]]:
 
 
 def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
-    """Delete the jobs that nothing needs. Return their number, and whether that released any pinned children."""
-    deleted, needed, remembered = list[int](), list[int](), list[int]()
+    """Delete the expired jobs that nothing needs, and pin the others, so that later passes skip them.
+
+    Return the number of deleted jobs, and whether their deletion unpinned any of their children.
+    """
+    deleted: list[int] = []
+    needed: list[int] = []
+    remembered: list[int] = []
+    # A parent inside a run that holds a slot is needed too. No lookup is necessary if no run has a slot.
     unneeded = [number for number, is_needed, *_ in rows if not is_needed] if tx.has_run_slots else []
     in_slots = {number for (number,) in tx.db.run_each("parents_in_slots", unneeded)} if unneeded else ()
     for number, is_needed, queue_id, state, prune_at, is_remembered in rows:
@@ -160,7 +166,7 @@ def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
             deleted.append(number)
             if is_remembered:
                 remembered.append(number)
-            pins.uncount(tx, queue_id, state, prune_at, 0)
+            pins.uncount(tx, queue_id, state, prune_at, pinned=0)
     if needed:
         pins.count_pinned(tx, tx.db.run_each("pin_children", needed), 1)
     if not deleted:

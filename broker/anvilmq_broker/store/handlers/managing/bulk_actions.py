@@ -41,6 +41,7 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
     if command.action in _QUEUE_ACTIONS and not _exists(tx, command.filter.queue):
         return Applied(rejections.queue_not_found(command.filter.queue), [])
     if command.dry_run:
+        # Counting is cheap, but `skip_compensated` examines each job, so it keeps the batch size of a real run.
         limit = min(command.limit, MAX_JOBS) if command.skip_compensated else command.limit
         selection = bulk_selection.select(tx, command, limit)
         if command.action in (BulkAction.RETRY, BulkAction.REDRIVE):
@@ -54,13 +55,13 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
         return Applied(BulkResult(next=selection.next), [])
     applied = _ACTIONS[command.action](tx, command, selection)
     if tx.staged.ended_deduplicated:
-        # The next bulk action in this transaction may be a retry that needs these IDs.
+        # Free the deduplication IDs of ended jobs now, because a retry later in this transaction may need them.
         applied.effects.extend(reservations.release_ended(tx))
     return _with_flows(applied)
 
 
 def _with_flows(applied: Applied) -> Applied:
-    """Add the flows of the jobs that the effects count to a result."""
+    """Copy the flows named by the `Administered` effects into the bulk result, for the audit log."""
     result, effects = applied
     if not isinstance(result, BulkResult):
         return applied
@@ -98,6 +99,10 @@ def _retry_unhandled(tx: Transaction, command: BulkBatch, selection: Selection) 
 
 
 def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
+    """Retry the selected jobs, and report those that are refused as skipped.
+
+    The batch may cover only the first part of the selection. The result's cursor then points to the rest.
+    """
     # Matching descendants join their parent's batch. Otherwise the parent could run before they were retried.
     trees, cursor = selection.load_subtrees(tx)
     matching = {job.number for job in trees.tops}
@@ -105,12 +110,12 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
         child.number for child in _retryable(tx, command, selection, sorted(trees.parents.keys() - matching))
     )
     jobs = [job for job in trees.jobs if job.number in matching]
-    if jobs[0].graph_flags:
+    if jobs[0].graph_flags:  # The oldest job is a node of a graph.
         return _retry_graph(tx, command, selection, jobs)
     if (first := next((job for job in trees.tops if job.graph_flags), None)) is not None:
         # A graph gets a batch of its own, because retrying one step can reset all of them.
         return _retry(tx, command, selection.before(first.number))
-    # Retrying a caller retries the graph that made it fail, by the rules for graphs.
+    # Any remaining graph was called by a handler. Leave its jobs out, because the plan for its caller covers them.
     in_graphs = set[int]()
     for job in trees.jobs:
         if job.graph_flags or trees.parents.get(job.number) in in_graphs:
@@ -120,10 +125,12 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
     refused: dict[int, Rejection] = {}
     plan = retry_plans.build(tx, [Reset(jobs)], allowed)
     if isinstance(plan, Rejection):
+        # Find the jobs that are at fault, and plan again without them.
         refused = _refused_jobs(tx, jobs, allowed)
         jobs = [job for job in jobs if job.number not in refused]
         plan = retry_plans.build(tx, [Reset(jobs)], allowed)
     if plan is BLOCKED or BLOCKED in refused.values():
+        # A bulk add is in progress. The engine repeats this command afterwards.
         return Applied(BLOCKED, [])
     if isinstance(plan, Rejection):
         # Each job could be retried alone, but their calls compete for a key or a slot. The oldest one goes first.
@@ -136,7 +143,10 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
 
 
 def _refused_jobs(tx: Transaction, jobs: list[Job], allowed: list[str] | None) -> dict[int, Rejection]:
-    """Return a rejection for each job whose key is taken, or whose failed calls cannot be retried with it."""
+    """Return a rejection, by job number, for each job that cannot be retried.
+
+    Either another job now has its singleton key or deduplication ID, or the jobs that it called cannot be retried.
+    """
     refused = retry_plans.key_conflicts(tx, jobs)
     for job in jobs:
         if job.durable and job.number not in refused:
@@ -150,20 +160,27 @@ def _retry_graph(tx: Transaction, command: BulkBatch, selection: Selection, jobs
     """Retry the matching nodes of the first job's graph. Skipped steps did not fail, so they are left alone."""
     assert jobs[0].flow is not None
     graph = StoredGraph(tx, jobs[0].flow)
-    own = list(
+    # This batch consumes the leading matches that are nodes of this flow's graphs. The cursor moves past them.
+    consumed = list(
         takewhile(lambda job: job.number in graph.jobs and graph.jobs[job.number].graph_flags, selection.matches)
     )
-    cursor = selection.next if len(own) == len(selection.matches) else replace(selection.start, after=own[-1].number)
+    cursor = (
+        selection.next
+        if len(consumed) == len(selection.matches)
+        else replace(selection.start, after=consumed[-1].number)
+    )
     matching = _retryable(tx, command, selection, [job.number for job in graph.jobs.values() if job.graph_flags])
     targets = [graph.jobs[node.number] for node in matching if node.finish_reason not in step_rules.SKIPPED]
-    if not (targets := [job for job in targets if job.number > selection.start.after]):
-        return Applied(BulkResult(skipped=len(own), next=cursor), [])
+    # Earlier batches have dealt with the nodes before the cursor.
+    targets = [job for job in targets if job.number > selection.start.after]
+    if not targets:
+        return Applied(BulkResult(skipped=len(consumed), next=cursor), [])
     allowed = command.filter.allowed
     plan = retry_plans.build(tx, [graph.plan(targets, allowed)], allowed)
     if plan is BLOCKED:
         return Applied(BLOCKED, [])
     if isinstance(plan, Rejection):
-        return Applied(BulkResult(skipped=len(own), skip_reasons={plan.reason: plan.message}, next=cursor), [])
+        return Applied(BulkResult(skipped=len(consumed), skip_reasons={plan.reason: plan.message}, next=cursor), [])
     effects = retries.apply(tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts)
     return Applied(BulkResult(plan.retried_count, next=cursor, warnings=plan.slots.warnings), effects)
 
@@ -177,20 +194,27 @@ def _retryable(
 
 
 def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
+    """Redrive the selected follow-up jobs, or only count them in a dry run.
+
+    A follow-up job is skipped if a workflow has already handled the failure, or, with `skip_compensated`, if the failed
+    job may have undone its work.
+    """
     handled, compensated = redrives.skipped_failures(tx, command, [job.number for job in selection.matches])
-    letters = [job for job in selection.matches if job.number not in compensated and job.number not in handled]
+    follow_ups = [job for job in selection.matches if job.number not in compensated and job.number not in handled]
+    to_redrive = [] if command.dry_run else follow_ups
     results = [
         redrives.redrive_job(tx, RedriveJob(JobRef(job.number, job.created_ms), command.filter.allowed), in_bulk=True)
-        for job in ([] if command.dry_run else letters)
+        for job in to_redrive
     ]
     skipped = [outcome for outcome, _ in results if isinstance(outcome, Rejection)]
     if BLOCKED in skipped:
+        # A bulk add is in progress. The engine repeats this command afterwards.
         return Applied(BLOCKED, [])
     reasons = {HANDLED.reason: HANDLED.message} if handled else {}
     reasons |= {rejection.reason: rejection.message for rejection in skipped}
     warnings = [text for outcome, _ in results if isinstance(outcome, RedrivenJob) for text in outcome.warnings]
     result = BulkResult(
-        len(letters) - len(skipped),
+        len(follow_ups) - len(skipped),
         skipped=len(skipped) + len(compensated) + len(handled),
         skip_reasons=reasons,
         next=selection.next,
@@ -213,23 +237,30 @@ def _promote(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
 
 
 def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
+    """Cancel the selected jobs. Those that were already asked to stop are skipped, unless the command forces it."""
     jobs = [job for job in selection.load(tx) if command.force or not job.cancel_requested]
     if any(job.is_jobless for job in jobs):
         return _cancel_with_steps(tx, command, selection)
     cancelled, signalled, effects = cancellations.cancel_all(tx, jobs, command.reason, force=command.force)
-    result = BulkResult(cancelled, signalled, len(selection.matches) - cancelled - signalled, next=selection.next)
+    skipped = len(selection.matches) - cancelled - signalled
+    result = BulkResult(cancelled, signalled, skipped, next=selection.next)
     return Applied(replace(result, flows=flows_of(jobs)), effects)
 
 
 def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    """Also cancel the steps of roots and the items of steps, which would otherwise wait forever (rule 9.8)."""
+    """Cancel the selected jobs, and all descendants of the jobless ones, such as graphs and loops (rule 9.8).
+
+    Those descendants would otherwise wait forever. A node is skipped if one of them is in an unauthorized queue.
+    """
     trees, cursor = selection.load_subtrees(tx)
+    # With `force`, this checks only the caller's access to the queues.
     unauthorized = removals.find_blocked(trees, command.filter.allowed, force=True)
     blocked = {
         job.number: unauthorized[job.number] for job in trees.tops if job.is_jobless and job.number in unauthorized
     }
-    matching, cascading = {job.number for job in trees.tops} - blocked.keys(), set[int]()
-    for job in trees.jobs:
+    matching = {job.number for job in trees.tops} - blocked.keys()
+    cascading: set[int] = set()
+    for job in trees.jobs:  # Parents come before their children.
         if (job.is_jobless and job.number in matching) or trees.parents.get(job.number) in cascading:
             cascading.add(job.number)
     jobs = [job for job in trees.jobs if job.number in matching or job.number in cascading]

@@ -43,13 +43,18 @@ def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
 
 
 def cancel_calls(tx: Transaction) -> list[Effect]:
-    """Cancel the jobs that compensating handlers have called, with their descendants (rule 10.10)."""
+    """Cancel the called jobs that compensating handlers have asked to stop, and their descendants (rule 10.10)."""
     numbers = tx.staged.cancelled_calls
     tx.staged.cancelled_calls = []
     effects: list[Effect] = []
-    while numbers and (called := tx.load_many(numbers)):
+    while numbers:
+        called = tx.load_many(numbers)
+        if not called:
+            break
         trees = subtrees.load(tx, called)
-        effects += cancel_all(tx, trees.jobs, "the job that called it was cancelled")[2]
+        _, _, new_effects = cancel_all(tx, trees.jobs, "the job that called it was cancelled")
+        effects += new_effects
+        # One load may cover only the first few jobs, which it returns as `tops`.
         numbers = [job.number for job in called[len(trees.tops) :]]
     return effects
 
@@ -70,7 +75,7 @@ def cancel_all(
     Args:
         causes: Maps the number of each job to the run that replaces it.
         force: Whether to cancel clean-up steps too, and let no handler compensate.
-        target: The job that the request names. It is cancelled even if it is a clean-up step.
+        target: The number of the job that the request names, or 0. It is cancelled even if it is a clean-up step.
         timed_out: Whether the target is a graph that has passed its deadline, and therefore fails.
         reasons: With `force`, the reasons that replace `reason` for some of the jobs, by number.
 
@@ -81,8 +86,8 @@ def cancel_all(
     cancelled = 0
     signalled = 0
     interrupts: list[Effect] = []
-    spared: set[int] = set()
-    waiting: dict[int, int] = {}
+    spared: set[int] = set()  # Clean-up steps and their descendants, which keep running.
+    waiting: dict[int, int] = {}  # The time limit of each node that must wait for clean-up before it ends.
     if not force:
         spared, waiting = _spare_cleanup(tx, jobs, target, timed_out=timed_out)
     for job in jobs:
@@ -91,13 +96,14 @@ def cancel_all(
         # Cancelling an earlier node may have changed this one.
         current = changes.jobs[job.number]
         caused_by = causes[job.number] if causes else None
-        is_late = timed_out and job.number == target
+        missed_deadline = timed_out and job.number == target
         if job.number in waiting:
-            change = cleanup.stop(current, reason, waiting[job.number], tx.now_ms, caused_by, timed_out=is_late)
+            # There is no change if the node is already stopping or cleaning up, but it still counts as signalled.
+            change = cleanup.stop(current, reason, waiting[job.number], tx.now_ms, caused_by, timed_out=missed_deadline)
             if change is None:
                 signalled += 1
             tx.staged.graph_nodes.add(job.number)
-        elif is_late:
+        elif missed_deadline:
             change = cleanup.exceed_deadline(current, tx.now_ms)
         elif force:
             own_reason = reasons.get(job.number, reason) if reasons else reason
@@ -120,7 +126,13 @@ def cancel_all(
 def _spare_cleanup(
     tx: Transaction, jobs: Sequence[Job], target: int, *, timed_out: bool
 ) -> tuple[set[int], dict[int, int]]:
-    """Return the jobs that belong to clean-up, and the time limit of each node that must wait for them."""
+    """Decide how a cancellation of `jobs`, which has parents first, makes way for clean-up steps.
+
+    Returns:
+        The numbers of the jobs to leave running because they are part of a clean-up, and the time limit in
+        milliseconds of each node that must wait for clean-up. A limit of 0 means none.
+    """
+    # If the flow's root has timed out, there is no outer graph whose clean-up could be waiting for these jobs.
     is_whole_flow_late = timed_out and jobs[0].level == 1
     owing = set() if is_whole_flow_late else _flows_owing_cleanup(tx, jobs)
     has_cleanup = any(job.graph_flags & CLEANUP and not job.terminal for job in jobs)
@@ -138,14 +150,20 @@ def _spare_cleanup(
     limits = {number: step.cleanup_limit_ms for number, step in steps.items() if number in waiting}
     has_own_cleanup = any(not job.terminal for job in jobs if job.number in spared)
     if timed_out and limits.get(target) == 0 and not has_own_cleanup:
-        # Only an outer graph's clean-up needs this wait. Without a limit, a step could defeat the deadline.
-        infos = graph_rows.infos(tx.db, min(owing)).values()
+        # The target has no clean-up of its own, and waits only so that an outer graph cleans up after its steps stop.
+        # It borrows the longest limit in its flow, because a step that never stops would otherwise defeat the deadline.
+        flow = min(owing)  # The jobs are the target and its descendants, so they all belong to this one flow.
+        infos = graph_rows.infos(tx.db, flow).values()
         limits[target] = max(info.cleanup_limit_ms for _, info in infos)
     return spared, limits
 
 
 def _flows_owing_cleanup(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
-    """Return the flows that have an unfinished clean-up step, and a node among these jobs with unfinished children."""
+    """Return the numbers of the flows that still have a clean-up step to finish.
+
+    A flow is considered only if `jobs` includes one of its graphs or loops that has unfinished children.
+    """
+    # The graph's hold on a node counts as one pending child, so real children make it more than 1.
     busy = {job.flow.number for job in jobs if job.flow and job.is_jobless and job.pending > 1}
     if not busy:
         return set()
@@ -153,7 +171,10 @@ def _flows_owing_cleanup(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
 
 
 def _jobs_without_slot(jobs: Sequence[Job], parents: Mapping[int, int], steps: Mapping[int, Step]) -> set[int]:
-    """Return the limited graphs that have not started, and their descendants. Parents must come first."""
+    """Return the numbers of the graphs that have a concurrency limit and have not started, and of their descendants.
+
+    `jobs` must list parents before their children.
+    """
     idle = set()
     for job in jobs:
         is_limited = job.number in steps and steps[job.number].concurrency is not None
@@ -163,29 +184,40 @@ def _jobs_without_slot(jobs: Sequence[Job], parents: Mapping[int, int], steps: M
 
 
 def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
-    """Apply whichever time limit of a graph has passed (rules 9.11 and 9.14)."""
+    """Handle the expiry of a graph's timer, unless the timer is stale (rules 9.11 and 9.14).
+
+    Depending on the graph's phase, the timer limits its wait for a slot, its clean-up, its whole run, or its wait for
+    cancel_effects steps to stop.
+    """
     job = tx.load(ref)
     if job is None or job.terminal or not lifecycle.has_expired(job.starts, job.expires_at_ms, tx.now_ms):
         return []
     if (definition := graph_rows.definitions(tx.db, [job.number]).get(job.number)) is None:
+        # Every graph has a definition, so the database is damaged.
         return damage.set_aside(tx, job.number, damage.MissingSteps())
     nodes = subtrees.descendants(tx, job)
     step = graph.step_of(definition)
     if job.awaits_slot:
         messages = slot_timeouts.describe(tx, nodes)
         effects = saving.save(tx, slots.time_out(job, messages.run, tx.now_ms))
-        return effects + cancel_all(tx, nodes, messages.other_steps, force=True, reasons=messages.failed_steps)[2]
+        _, _, cancel_effects = cancel_all(tx, nodes, messages.other_steps, force=True, reasons=messages.failed_steps)
+        return effects + cancel_effects
     if job.graph_flags & CLEANING:
         is_in_line = any(node.awaits_slot for node in nodes)
         problem = cleanup.CLEANUP_TIMED_OUT_IN_LINE if is_in_line else cleanup.CLEANUP_TIMED_OUT
         effects = saving.save(tx, cleanup.fail(job, [job.finish_message, problem], tx.now_ms))
-        return effects + cancel_all(tx, nodes, problem, force=True)[2]
+        _, _, cancel_effects = cancel_all(tx, nodes, problem, force=True)
+        return effects + cancel_effects
     if not job.is_stopping:
-        return cancel_all(tx, [job, *nodes], cleanup.DEADLINE_EXCEEDED, target=job.number, timed_out=True)[2]
-    # Clean-up no longer waits for the steps that have ignored their cancellation.
+        _, _, cancel_effects = cancel_all(
+            tx, [job, *nodes], cleanup.DEADLINE_EXCEEDED, target=job.number, timed_out=True
+        )
+        return cancel_effects
+    # Some steps have ignored their cancellation. Stop waiting for them, and either finish or begin to clean up.
     if not step.cleanup_steps:
         effects = saving.save(tx, cleanup.finish_stopped(job, tx.now_ms))
-        return effects + cancel_all(tx, [node for node in nodes if node.is_stopping], force=True)[2]
+        _, _, cancel_effects = cancel_all(tx, [node for node in nodes if node.is_stopping], force=True)
+        return effects + cancel_effects
     tx.staged.graph_nodes.update(node.number for node in nodes if node.graph_flags & CLEANUP)
     return saving.save(tx, cleanup.begin(job, step.cleanup_limit_ms, tx.now_ms))
 

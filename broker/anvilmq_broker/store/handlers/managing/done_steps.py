@@ -33,7 +33,7 @@ def find(tx: Transaction, nodes: Sequence[Job], done: DoneSteps) -> NamedSteps |
     already_done = []
     seen = set()
     for name in done.names:
-        job = _by_name(tx, jobs, nodes[0], name)
+        job = _find_step(tx, jobs, nodes[0], name)
         if job is None:
             return Rejection("INVALID_FIELD", f"done_step: the flow has no step {name!r}", "done_step")
         if job.number in seen:
@@ -55,7 +55,8 @@ def rejection_for(name: str, cause: str) -> Rejection:
     return Rejection("JOB_STATE", f"step {name!r} cannot be marked as done, because {cause}")
 
 
-def _by_name(tx: Transaction, jobs: Mapping[int, Job], root: Job, name: str) -> Job | None:
+def _find_step(tx: Transaction, jobs: Mapping[int, Job], root: Job, name: str) -> Job | None:
+    """Return the job that `name` identifies, as a job ID or as a path from the root such as "each.2", or None."""
     if decoded := ids.decode(name):
         created_ms, number = decoded
         if number in jobs and jobs[number].created_ms == created_ms:
@@ -64,7 +65,8 @@ def _by_name(tx: Transaction, jobs: Mapping[int, Job], root: Job, name: str) -> 
     for key in name.split("."):
         if not (rows := tx.db.run_rows("children_by_key", [(number, key)])):
             return None
-        ((_, _, number, _),) = rows
+        ((_, _, child, _),) = rows
+        number = child
     return jobs.get(number)
 
 
@@ -83,14 +85,18 @@ def obstacle_of(job: Job) -> str | None:
 
 
 def _is_already_done(tx: Transaction, name: str, job: Job, result: bytes) -> bool | Rejection:
-    """Return whether marking a step would change nothing, or a rejection if the request contradicts its outcome."""
+    """Return True if a step is already done as requested, False if it must be marked, or a rejection for a conflict.
+
+    `result` is the result that the request supplies. It is empty if there is none.
+    """
     if job.state is not State.COMPLETED:
         return False
     rows = tx.db.run_each("get_results", [job.number])
     if any(content_type == UNAVAILABLE for _, _, content_type in rows):
+        # The step completed without a usable result, so marking it changes something only if the request supplies one.
         return not result
-    # Only a step that was marked as done has a message. Naming any other one is probably a mistake, and ignoring it
-    # would retry the step that the user meant.
+    # A completed step has a finish message only if it was marked as done. Naming a step that completed normally is
+    # probably a mistake, and ignoring that would retry the step that the user meant.
     if not job.finish_message:
         return rejection_for(name, "it has already completed")
     if result and result not in [data for _, data, _ in rows]:
@@ -99,7 +105,10 @@ def _is_already_done(tx: Transaction, name: str, job: Job, result: bytes) -> boo
 
 
 def complete(tx: Transaction, steps: Sequence[Job], done: DoneSteps) -> list[Effect]:
-    """Complete steps that a retry has just reset. `steps` are their jobs before that retry."""
+    """Mark steps as completed, with a note that says who did it, and return the effects.
+
+    A retry has just reset the steps. `steps` are their jobs from before that, which still have their errors and times.
+    """
     note = f"marked as done by {done.token_name}" if done.token_name else "marked as done"
     if done.result:
         result = done.result

@@ -62,37 +62,41 @@ class StoredGraph:
     """The jobs and steps of one flow, which can contain several graphs."""
 
     def __init__(self, tx: Transaction, root: JobRef, nodes: Sequence[Job] | None = None) -> None:
+        """Load and index the flow's edges and steps. Pass `nodes` if its jobs have already been loaded."""
         if nodes is None:
             nodes = flows.nodes_of(tx, root)
         self.jobs = {job.number: job for job in nodes}
         self._db = tx.db
-        self._done: set[int] = set()
+        self._done: set[int] = set()  # The steps that the retry marks as done instead of running.
         self._parents = {child: parent for child, parent, _ in tx.db.run("flow_edges", root.number)}
         self._children: defaultdict[int, list[int]] = defaultdict(list)
         for child, parent in self._parents.items():
             self._children[parent].append(child)
         self._infos: dict[int, StepInfo] = {}
         self._names: dict[int, str] = {}
+        # By graph, the job number of each step name.
         self._steps: defaultdict[int, dict[str, int]] = defaultdict(dict)
         for number, name, info, owner in tx.db.run("graph_infos", root.number):
             self._infos[number] = graph_rows.decode_info(info)
             if name:
                 self._names[number] = name
                 self._steps[owner][name] = number
+        # By step, the steps that must run again if it does.
         self._dependents: defaultdict[int, list[int]] = defaultdict(list)
         for steps in self._steps.values():
             cleanups = [number for number in steps.values() if self._infos[number].cleanup]
             for number in steps.values():
-                # Running any other step again is a new run of the graph, which must clean up again.
+                # A graph must clean up again after any ordinary step runs again, so clean-up depends on every one.
                 if not self._infos[number].cleanup:
                     self._dependents[number] += cleanups
                 for name in self._infos[number].depends_on:
                     self._dependents[steps[name]].append(number)
 
     def plan(self, targets: Sequence[Job], allowed: list[str] | None, *, restart: bool = False) -> Reset | Rejection:
-        """Plan a retry of finished steps and items. A root stands for every step that counts as failed.
+        """Plan a retry of finished steps and items, or return a rejection. A root stands for all of its failed steps.
 
         Args:
+            allowed: The queue patterns that the caller may access, or None for all queues.
             restart: Whether the targets start from scratch, like the steps downstream of them.
         """
         queues = [*(job.queue for job in self.jobs.values()), *(info.queue for info in self._infos.values())]
@@ -102,9 +106,11 @@ class StoredGraph:
             if (rejection := self._check_retained(target)) is not None:
                 return rejection
         chosen = self._choose(targets)
+        # The chosen nodes and the graphs and loops around them.
         path = {node for number in chosen for node in self._path(number)}
         if (owner := self._find_cleaning(path)) is not None:
             return rejections.cleaning_up(owner)
+        # A restarted node starts from scratch, so its descendants are deleted. A reopened one keeps its progress.
         restarted = self._restarted(chosen, path, targets if restart else ())
         removed = self._descendants(restarted)
         reopened = {number for number in path if self.jobs[number].terminal}
@@ -125,10 +131,14 @@ class StoredGraph:
             if template is None and self._kind(number) is StepKind.ROOT
         }
         runs = self._reopened_runs(job for job in jobs if job.number not in restarted)
-        return Reset(jobs[::-1], gates, removed, templates, nesting_steps, frozenset(path), runs)
+        children_first = jobs[::-1]
+        return Reset(children_first, gates, removed, templates, nesting_steps, frozenset(path), runs)
 
     def plan_with_done(self, root: Job, steps: Mapping[str, Job], allowed: list[str] | None) -> Reset | Rejection:
-        """Plan a retry of the whole graph that keeps these steps' children and checkpoints, because they will not run."""
+        """Plan a retry of the whole graph in which `steps` are marked as done, or return a rejection.
+
+        Those steps do not run again, so they keep their children and checkpoints.
+        """
         for name, step in steps.items():
             if obstacle := self._obstacle_to_done(root, step):
                 return done_steps.rejection_for(name, obstacle)
@@ -150,16 +160,19 @@ class StoredGraph:
         """Return why no retry of the graph can mark a step as done, or None."""
         if obstacle := done_steps.obstacle_of(step):
             return obstacle
-        if self._path(step.number)[-1] != root.number:
+        outermost_graph = self._path(step.number)[-1]
+        if outermost_graph != root.number:
             return "a handler called its graph; retry the caller instead"
         if not all(job.terminal for job in self._descendants([step.number])):
             return "it has unfinished children; wait for them, or cancel them first"
         return None
 
     def _reopened_runs(self, resumed: Iterable[Job]) -> dict[int, ReopenedRun]:
+        """Return the finished runs of graph templates among the resumed jobs, by job number."""
         runs = {}
         for job in resumed:
             steps = self._steps[job.number].values()
+            # A node without steps is not a graph, and neither is one whose template is a plain tree of jobs.
             if not job.terminal or not steps or any(map(self._is_tree_root, steps)):
                 continue
             if name := self._template_name(job.number):
@@ -167,23 +180,29 @@ class StoredGraph:
         return runs
 
     def _members(self, parent: int) -> Iterator[int]:
+        """Yield a node's descendants, except the jobs that handlers called and everything below those."""
         for child in self._children[parent]:
             if not self.jobs[child].called:
                 yield child
                 yield from self._members(child)
 
     def _template_name(self, number: int) -> str:
+        """Return the name of the template that a step or a flow's root runs, or an empty string if there is none."""
         name: str | None = self._infos[number].template or self._db.scalar("template_of_flow", number)
         return name or ""
 
     def _choose(self, targets: Sequence[Job]) -> set[int]:
-        """Return the nodes that must run again: the named ones, and the failures inside every target."""
+        """Return the numbers of the nodes that must run again.
+
+        These are the targets other than roots, the failed nodes inside every target, and the items that a target's
+        loop skipped.
+        """
         named = {job.number for job in targets if self._kind(job.number) is not StepKind.ROOT}
         chosen = named | {number for job in targets for number in self._failures(job)}
-        # A graph can be stopped, or run out of time, although no step counts as failed.
+        # A root is chosen too if its clean-up failed, it was cancelled or it timed out. It may have no failed step.
         chosen |= {job.number for job in targets if job.finish_reason == FinishReason.CLEANUP_FAILED}
         chosen |= {job.number for job in targets if job.terminal and (job.cancel_requested or job.timed_out)}
-        # Items of one loop have the same siblings.
+        # Items of one loop have the same siblings, so one target per parent is enough.
         by_parent = {self._parents.get(number): number for number in named}
         return chosen | {skipped for number in by_parent.values() for skipped in self._skipped_siblings(number)}
 
@@ -203,7 +222,7 @@ class StoredGraph:
         for job in (*reset, *removed, *self._descendants(steps)):
             if job.state is State.ACTIVE:
                 return rejections.step_active(job, self._step_name(job.number))
-        # A restart deletes a node's children, which would abandon whatever they have yet to clean up.
+        # Deleting an unfinished clean-up step would abandon its work. A graph awaiting its slot has nothing to undo.
         in_line = [job.number for job in self.jobs.values() if job.awaits_slot]
         unstarted = _reachable(in_line, self._children)
         for job in removed:
@@ -215,17 +234,29 @@ class StoredGraph:
     def _current_templates(
         self, path: set[int], reset: set[int], removed: set[int]
     ) -> dict[int, Template | None] | Rejection:
-        """Choose the templates that a retry continues with. A pinned run must still find its steps there (rule 9.13)."""
+        """Return the template that each graph continues with after a retry, by job number (rule 9.13).
+
+        The value is None if the graph has no template, or inherits pinned revisions from a graph around it. The retry
+        is rejected if a run requires another version, or if a pinned run needs a step that its template has lost.
+
+        Args:
+            path: The nodes that the retry continues without restarting them.
+            reset: The jobs that run again.
+            removed: The jobs that the retry deletes.
+        """
         templates: dict[int, Template | None] = {}
         pinned: set[int] = set()
         unfinished = {job.number for job in self.jobs.values() if not job.terminal}
         remaining = (reset | unfinished) - removed
         find = cache(partial(template_rows.find, self._db))
+        # Parents have lower numbers, so each is visited before its children.
         for number in sorted(remaining & self._infos.keys()):
             is_inherited = self._parents.get(number) in pinned and not self.jobs[number].called
             if is_inherited:
                 pinned.add(number)
-            if not self._steps[number] or not (is_inherited or number in path):
+            is_graph = bool(self._steps[number])
+            is_affected = is_inherited or number in path
+            if not is_graph or not is_affected:
                 continue
             name = self._template_name(number)
             current = find(name) if name else None
@@ -236,6 +267,7 @@ class StoredGraph:
                 pinned.add(number)
                 defined: set[str] = set()
                 if current:
+                    # A template that is a plain tree of jobs runs as one step, which has the template's name.
                     defined = {node.key if node.step else name for node in current.spec.nodes}
                 for step, job in self._steps[number].items():
                     if job in remaining and step not in defined:
@@ -271,7 +303,10 @@ class StoredGraph:
         return None
 
     def _failures(self, parent: Job) -> Iterator[int]:
-        """Yield the descendants to retry with a node, or inside it if it is still running."""
+        """Yield the numbers of the failed and cancelled descendants that a retry of this node must run again.
+
+        A step counts only if its outcome fails its graph, so the failure of an optional step does not.
+        """
         if parent.number in self._done or parent.state is State.COMPLETED:
             return
         was_stopped = parent.state is State.CANCELLED or parent.timed_out or parent.cancel_requested
@@ -279,15 +314,19 @@ class StoredGraph:
         for number in self._children[parent.number]:
             job = self.jobs[number]
             is_failure = job.state in _UNSUCCESSFUL
-            if job.number in self._names:
+            is_step = job.number in self._names
+            if is_step:
                 # Stopping the flow is not a failure of its optional steps, so they get to run too.
                 was_interrupted = was_stopped and job.state is not State.FAILED
                 optional = self._infos[job.number].optional and not was_interrupted
                 state = State.CANCELLED if job.cancel_requested and not job.terminal else job.state
-                outcome = step_rules.Outcome(job.number, "", optional, state, job.finish_reason)
+                outcome = step_rules.Outcome(
+                    job.number, name="", optional=optional, state=state, reason=job.finish_reason
+                )
                 is_failure = outcome.counts_as_failed
             if is_failure:
                 yield job.number
+            # A graph or loop that is still running can already have failed children.
             may_contain_failures = is_failure if job.terminal else job.is_jobless
             if may_contain_failures:
                 yield from self._failures(job)
@@ -300,7 +339,10 @@ class StoredGraph:
         return [node for item in skipped for node in (item, *self._failures(self.jobs[item]))]
 
     def _path(self, number: int) -> list[int]:
-        """Return a node and the ancestors whose outcomes depend on it. A caller decides for itself."""
+        """Return a node and the graph nodes above it whose outcomes depend on it, innermost first.
+
+        The path ends at a job that a handler called, because that handler decides what the job's failure means.
+        """
         path = [number]
         while not self.jobs[path[-1]].called:
             parent = self._parents.get(path[-1])
@@ -316,12 +358,16 @@ class StoredGraph:
         return number in self._infos and self._kind(number) is StepKind.JOB and bool(self._infos[number].template)
 
     def _gate(self, job: Job) -> Gate:
+        """Return the delay, expiry and LIFO options that apply when a restarted job is released."""
         if job.number in self._infos:
             return Gate(*self._infos[job.number].gate)
         return job.gate or Gate()
 
     def _keeps_old_result(self, number: int) -> bool:
-        """Return whether a node would only repeat its result, from its children or from the steps that its handler saved."""
+        """Return whether a completed node would only return its old result again, unless it starts from scratch.
+
+        A loop or a nested run would reuse its children's results, and a durable handler would reuse its saved steps.
+        """
         if number in self._done:
             return False
         has_children = self._kind(number) in (StepKind.FOR_EACH, StepKind.TEMPLATE)
@@ -337,7 +383,7 @@ class StoredGraph:
 
 
 def _reachable(starts: Iterable[int], edges: defaultdict[int, list[int]]) -> set[int]:
-    """Return the nodes at the end of one or more edges from the starts."""
+    """Return every node that can be reached from `starts`. A start is included only if an edge leads to it."""
     reached: set[int] = set()
     level = set(starts)
     while level:

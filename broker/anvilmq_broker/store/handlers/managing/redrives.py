@@ -87,18 +87,23 @@ def _redrive(
 def _retry(
     tx: Transaction, failed: Job, letter: Job, body: Body, allowed: list[str] | None, effects: list[Effect]
 ) -> RedrivenJob | Rejection:
-    """Retry the failed job itself, which keeps its ID, its place in a flow and its saved steps."""
+    """Retry the failed job itself, so that it keeps its ID, its place in a flow and its saved steps.
+
+    `letter` is its follow-up job, and `body` is the payload to use if that was edited. This appends to `effects`.
+    """
     if failed.state not in (State.FAILED, State.CANCELLED):
         # Someone has already retried it, so it must not run a second time.
         return RedrivenJob(failed.ref, failed.queue, failed.state)
-    results: Sequence[Applied] = []
-    if letter.revision:
-        results = edits.update_jobs(tx, [UpdateJob(failed.ref, body.data, body.content_type)])
-    for outcome, more in (*results, retries.retry_job(tx, RetryJob(failed.ref, reset_attempts=True, allowed=allowed))):
+    update_results: Sequence[Applied] = []
+    was_edited = letter.revision != 0
+    if was_edited:
+        update_results = edits.update_jobs(tx, [UpdateJob(failed.ref, body.data, body.content_type)])
+    retry_result = retries.retry_job(tx, RetryJob(failed.ref, reset_attempts=True, allowed=allowed))
+    for outcome, more in (*update_results, retry_result):
         if isinstance(outcome, Rejection):
             return outcome
         effects += more
-    assert isinstance(outcome, RetriedJob)
+    assert isinstance(outcome, RetriedJob), "the last outcome is that of the retry"
     return RedrivenJob(failed.ref, failed.queue, outcome.state, outcome.later_steps, outcome.warnings)
 
 

@@ -39,10 +39,10 @@ def retry_job(tx: Transaction, command: RetryJob) -> Applied:
     effects = apply(
         tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts, lifo=command.lifo
     )
-    # The response has the state of a step after its graph has examined it.
+    # Advance the graphs now, so that the response shows whether a retried step was released or is still held.
     effects += progress.advance(tx)
     retried = tx.load(command.ref)
-    # Restarting the root of a nested tree replaces its job.
+    # The job is gone if it was the root of a nested tree, because a restart replaces that with a new job.
     state = retried.state if retried else State.WAITING_CHILDREN
     return Applied(RetriedJob(state, later_steps, plan.pinned_templates, plan.slots.warnings), effects)
 
@@ -60,7 +60,7 @@ def retry_flow(tx: Transaction, command: RetryFlow) -> Applied:
 
 
 def describe(tx: Transaction, command: PlanRetry) -> Applied:
-    """Return the plan of a retry, and change nothing."""
+    """Return the jobs that a retry would reset, delete or mark as done, without changing anything."""
     if isinstance(command.retry, RetryFlow):
         plan = retry_plans.for_flow(tx, command.retry)
     else:
@@ -73,7 +73,7 @@ def describe(tx: Transaction, command: PlanRetry) -> Applied:
     jobs = sorted((job for reset in plan.resets for job in (*reset.jobs, *reset.removed)), key=lambda job: job.number)
     listed = jobs[:_MAX_PLANNED_STEPS]
     ancestry = Ancestry(tx, listed)
-    # Items and nested steps are created last, but a reader expects them before the steps that follow their parent.
+    # Sort by the path from the root, so that each item or nested step is listed directly below its parent.
     listed.sort(key=lambda job: [*reversed(ancestry.above(job.number)), job.number])
     steps = [
         PlannedStep(
@@ -92,6 +92,7 @@ def describe(tx: Transaction, command: PlanRetry) -> Applied:
 
 
 def _summarize(tx: Transaction, plan: Plan) -> RetriedFlow:
+    """Build the response for a flow's retry. If it marks steps as done, also list the failed steps that run again."""
     other_failed = _other_failed_steps(plan) if plan.done else []
     listed = other_failed[:_MAX_OTHER_FAILED]
     ancestry = Ancestry(tx, listed)
@@ -107,7 +108,7 @@ def _summarize(tx: Transaction, plan: Plan) -> RetriedFlow:
 
 
 def _other_failed_steps(plan: Plan) -> list[Job]:
-    """Return the steps that were attempted without success, and that the plan runs again."""
+    """Return the failed or cancelled steps that the plan runs again, leaving out those that never started."""
     done = {step.number for step in plan.done}
     steps = []
     for reset in plan.chosen:
@@ -119,27 +120,31 @@ def _other_failed_steps(plan: Plan) -> list[Job]:
 
 
 def apply(tx: Transaction, plan: Plan, **options: bool) -> list[Effect]:
-    """Apply a plan, with the options of `lifecycle.retry`. This cannot be refused."""
+    """Carry out a checked plan and return its effects. `options` are passed to `lifecycle.retry`."""
     effects: list[Effect] = []
     retry_slots.renew(tx, plan.slots.renewals)
     for index, reset in enumerate(plan.resets):
         effects += _discard_progress(tx, reset)
         jobs = reset.jobs
-        if index or reset.removed:
-            # Deleting or retrying a child changes its parent.
+        if index > 0 or reset.removed:
+            # Reload the jobs, because an earlier reset or a deletion of their children may have changed them.
             jobs = tx.load_many([job.number for job in jobs])
         if len(jobs) == 1 and jobs[0].on_hold:
+            # A held durable job has not finished, so it is restarted instead of retried.
             effects += holds.restart(tx, jobs[0])
         else:
             effects += _requeue(tx, jobs, reset, plan, options)
     for run, limit in plan.slots.taken:
-        # Another retry in this transaction could otherwise count on the same free slot.
+        # Take the slot now. Otherwise another retry in this transaction could count on the same free slot.
         slots.take(tx, run, limit)
     return effects
 
 
 def _discard_progress(tx: Transaction, reset: Reset) -> list[Effect]:
-    """Delete what the restarted jobs have done, and move the graphs that continue to their current templates."""
+    """Delete the children, steps and checkpoints of the restarted jobs, and return the effects.
+
+    Graphs that continue instead of restarting switch to their current templates. Approvals are asked again.
+    """
     effects = removals.delete_all(tx, reset.removed)
     if reset.graphs:
         template_uses.end(tx.db, sorted({*reset.templates, *reset.restarted}))
@@ -155,6 +160,7 @@ def _discard_progress(tx: Transaction, reset: Reset) -> list[Effect]:
             slots.release(tx, owners)
     for job in reset.jobs:
         if job.durable and (job.is_jobless or job.number in reset.restarted):
+            # The checkpoints of a jobless node are the signals that it received, so any retry discards them.
             tx.db.run("delete_checkpoints", job.number)
     if jobless := [job.number for job in reset.jobs if job.is_jobless]:
         tx.db.run_each("clear_decisions", jobless)
@@ -162,15 +168,19 @@ def _discard_progress(tx: Transaction, reset: Reset) -> list[Effect]:
 
 
 def _requeue(tx: Transaction, jobs: Sequence[Job], reset: Reset, plan: Plan, options: dict[str, bool]) -> list[Effect]:
+    """Retry the jobs of one reset, and return the effects.
+
+    A parent waits again for its retried and unfinished children. A node of a graph waits for its graph to release it.
+    """
     if not jobs:
         return []
-    called = failures.reset(tx, jobs)
+    called = failures.reset(tx, jobs)  # Discards saved failures, and returns the jobs that these handlers called.
     pins.unpin(tx, sorted(job.number for job in jobs))
     changes = saving.ChangeBuffer(tx, jobs)
     pending = Counter[int]()
     if nodes := {job.number for job in jobs if job.flow is not None}:
         for parent, child, policy, state in tx.db.run_each("child_edges", sorted(nodes), subtrees.NO_LIMIT):
-            # A caller runs again and waits in its call, so that its handler sees how the child ends.
+            # A called child does not hold its caller back. The handler runs again, and waits inside its call instead.
             if child not in called and (child in nodes or flow.waits_for(State(state), policy)):
                 pending[parent] += 1
                 changes.held[parent, child] = True

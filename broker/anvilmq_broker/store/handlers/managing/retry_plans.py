@@ -49,21 +49,25 @@ class Plan(NamedTuple):
 
     @property
     def retried_count(self) -> int:
+        """The number of chosen jobs that run again. Called jobs and steps that are marked as done do not count."""
         return sum(len(reset.jobs) for reset in self.chosen) - len(self.done)
 
     @property
     def pinned_templates(self) -> tuple[str, ...]:
+        """The sorted names of the templates whose current revisions the retried runs become pinned to."""
         templates = (template for reset in self.resets for template in reset.templates.values())
         return tuple(sorted({template.name for template in templates if template and template.spec.pins_runs}))
 
 
 def for_job(tx: Transaction, command: RetryJob) -> Plan | Rejection:
-    """Plan the retry of a job or a step."""
+    """Plan the retry of a finished job or step, or the restart of a held durable job."""
     job = tx.load(command.ref)
     if job is None:
         return rejections.job_not_found(command.ref)
-    if job.on_hold and command.restart and job.token is None and not command.if_state:
-        # The job has not finished, so it still has its keys and its run's slot.
+    is_held_and_idle = job.on_hold and job.token is None
+    # `if_state` is 0 or a finished state, so a request that sets it cannot match a held job.
+    if is_held_and_idle and command.restart and not command.if_state:
+        # The job still has its keys and its run's slot, so it skips the checks in `build`.
         restart = _restart(tx, job, command.allowed)
         return restart if isinstance(restart, Rejection) else Plan([restart])
     if not job.terminal:
@@ -84,8 +88,11 @@ def for_job(tx: Transaction, command: RetryJob) -> Plan | Rejection:
 
 
 def _restart(tx: Transaction, job: Job, allowed: list[str] | None) -> Reset | Rejection:
+    """Plan to run a job from scratch and delete the jobs that it called. Reject this if they cannot be deleted."""
     removed = calls.called_jobs(tx, job) if job.durable else []
-    return removals.check(removed, allowed, force=False) or Reset([job], {job.number: Gate()}, removed)
+    if (rejection := removals.check(removed, allowed, force=False)) is not None:
+        return rejection
+    return Reset([job], restarted={job.number: Gate()}, removed=removed)
 
 
 def for_flow(tx: Transaction, command: RetryFlow) -> Plan | Rejection:
@@ -96,12 +103,14 @@ def for_flow(tx: Transaction, command: RetryFlow) -> Plan | Rejection:
     if (rejection := queue_scope.check(nodes, command.allowed)) is not None:
         return rejection
     root = nodes[0]
-    # A called graph comes first once retention has deleted its caller, but the request does not name it.
+    # The first node is the root, unless retention has deleted that. If it is a graph that a handler called, the request
+    # is for the deleted caller's tree, and not for that graph.
     if not root.graph_flags or root.called:
         if command.done is not None:
             return done_steps.rejection_for(command.done.names[0], "the flow is not a graph; retry it instead")
         return _for_tree(tx, nodes, command)
     if root.level > 1:
+        # The graph's real root has been deleted.
         return rejections.graph_incomplete(root)
     if command.done is not None:
         return _for_done_steps(tx, nodes, command, command.done)
@@ -109,6 +118,7 @@ def for_flow(tx: Transaction, command: RetryFlow) -> Plan | Rejection:
 
 
 def _for_tree(tx: Transaction, nodes: list[Job], command: RetryFlow) -> Plan | Rejection:
+    """Plan the retry of a flow that is a tree of jobs. Its handlers may have called other jobs and graphs."""
     failed = [job for job in reversed(nodes) if job.state in (State.FAILED, State.CANCELLED)]
     if not any(job.durable or job.graph_flags for job in nodes):
         return build(tx, [Reset(failed, is_plain_tree=True)], command.allowed)
@@ -127,7 +137,10 @@ def _for_tree(tx: Transaction, nodes: list[Job], command: RetryFlow) -> Plan | R
 
 
 def _for_done_steps(tx: Transaction, nodes: list[Job], command: RetryFlow, done: DoneSteps) -> Plan | Rejection:
-    """Reset the steps with the rest of the flow, so that they can be completed before their graph releases them."""
+    """Plan a flow's retry that marks some steps as done.
+
+    Those steps are reset with the rest of the flow, and then completed before their graph can run them.
+    """
     steps = done_steps.find(tx, nodes, done)
     if isinstance(steps, Rejection):
         return steps
@@ -143,7 +156,11 @@ def _for_done_steps(tx: Transaction, nodes: list[Job], command: RetryFlow, done:
 def build(
     tx: Transaction, resets: Sequence[Reset | Rejection], allowed: list[str] | None, done: Sequence[Job] = ()
 ) -> Plan | Rejection:
-    """Complete and check a plan. If any part is rejected, the whole plan is."""
+    """Combine resets into a plan, and add the retries of the calls that made their jobs fail.
+
+    Return the first rejection instead if `resets` contains one, or if a job cannot get back its key or its slot.
+    `done` are the steps that are marked as done instead of running.
+    """
     chosen = []
     for reset in resets:
         if isinstance(reset, Rejection):
@@ -163,7 +180,7 @@ def build(
 
 
 def _without_handled_calls(tx: Transaction, reset: Reset) -> Reset:
-    """Leave out the failed calls inside a graph that their handlers caught."""
+    """Remove from a graph's reset the called jobs whose failures were caught by the handlers that called them."""
     if not reset.graphs:
         return reset
     return reset._replace(jobs=failures.without_handled_calls(tx, reset.jobs, reset.jobs))
@@ -178,9 +195,11 @@ def _plan_calls(
     pending = list(chosen)
     while pending:
         outer = pending.pop()
+        # A restarted job makes new calls, and a step that is marked as done makes none.
         callers = [job for job in outer.jobs if job.number not in outer.restarted and job.number not in done]
         called = [job for job in failures.failed_calls(tx, callers, allowed) if job.number not in planned]
         planned.update(job.number for job in called)
+        # `failed_calls` has already followed the calls of ordinary jobs, so only graphs go back into `pending`.
         if jobs := [job for job in called if not job.graph_flags]:
             call_resets.append(Reset(jobs))
         for flow, roots in _graphs_by_flow(called).items():
@@ -212,12 +231,15 @@ def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
 
 
 def later_steps(tx: Transaction, plan: Plan) -> tuple[str, ...]:
-    """Return the saved steps that ran after a failure which the plan discards (rule 10.6)."""
+    """Return the names of the saved steps that ran after a failure which this retry discards (rule 10.6).
+
+    The user is warned about them, because they may have undone earlier work, and the retry does not repeat that work.
+    """
     if all(reset.is_plain_tree for reset in plan.chosen):
         return ()
     done = {step.number for step in plan.done}
     jobs = [job for reset in plan.chosen for job in reset.jobs if job.number not in done]
-    forgetful: set[int] = set()
+    losing_saved_steps: set[int] = set()
     for reset in plan.chosen:
-        forgetful.update(reset.restarted, (job.number for job in reset.removed))
-    return bulk_selection.later_steps(tx, jobs, forgetful)
+        losing_saved_steps.update(reset.restarted, (job.number for job in reset.removed))
+    return bulk_selection.later_steps(tx, jobs, losing_saved_steps)

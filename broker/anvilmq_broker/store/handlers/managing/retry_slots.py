@@ -50,7 +50,11 @@ class SlotPlan(NamedTuple):
 
 
 def plan(tx: Transaction, resets: Sequence[Reset], allowed: list[str] | None) -> SlotPlan | Rejection:
-    """Choose the settings of the reopened runs, and check that no work would start outside its slot."""
+    """Decide how a retry uses concurrency slots, or return a rejection if it needs a slot that is not free.
+
+    Reopened runs get the current limits of their templates. A run must take its slot at once if the retry includes a
+    job that one of its handlers added or called, because that job cannot wait.
+    """
     if all(reset.is_plain_tree for reset in resets):
         return SlotPlan()
     jobs = {job.number: job for reset in resets for job in reset.jobs}
@@ -62,7 +66,7 @@ def plan(tx: Transaction, resets: Sequence[Reset], allowed: list[str] | None) ->
     if rejection is not None:
         return rejection
     continued_graphs = {number for reset in resets for number in reset.graphs}
-    needed: dict[int, Job] = {}
+    needed: dict[int, Job] = {}  # By run, the first job that makes it need its slot at once.
     warnings: dict[str, None] = {}
     for job in handler_jobs:
         for number in ancestry.above(job.number):
@@ -72,7 +76,7 @@ def plan(tx: Transaction, resets: Sequence[Reset], allowed: list[str] | None) ->
             if number in continued_graphs:
                 needed.setdefault(number, job)
             else:
-                # The request names a job below the run, and leaves the run itself as it is.
+                # Only a job inside the run is retried. The run itself is not reopened, so it takes no slot.
                 warnings[_describe_overlap(limit)] = None
     if (rejection := runs.check_room(needed, reopened)) is not None:
         return rejection
@@ -81,8 +85,9 @@ def plan(tx: Transaction, resets: Sequence[Reset], allowed: list[str] | None) ->
 
 
 def _cannot_wait(job: Job) -> bool:
-    """Return whether a retried job starts at once, because no graph around it holds it back."""
-    return job.level > 1 and (job.called or not job.graph_flags)
+    """Return whether a handler added or called this job, in which case no graph holds it back after a retry."""
+    has_parent = job.level > 1
+    return has_parent and (job.called or not job.graph_flags)
 
 
 def _describe_overlap(limit: RunLimit) -> str:
@@ -98,6 +103,7 @@ class _Runs:
     def __init__(self, tx: Transaction, numbers: set[int]) -> None:
         self._tx = tx
         self._current = run_limits.CurrentLimits(tx.db)
+        # True for a graph that holds a slot, and False for one that is in line. Other graphs have no entry.
         self._is_holding: dict[int, bool] = {}
         self.renewals: dict[int, Renewal] = {}
         self.limits: dict[int, RunLimit] = {}
@@ -114,11 +120,15 @@ class _Runs:
     def renew(
         self, reopened: Mapping[int, ReopenedRun], jobs: Mapping[int, Job], allowed: list[str] | None
     ) -> Rejection | None:
-        """Give the runs that must take a slot again the current settings of their templates."""
+        """Update `limits` and `renewals` with the current template limits, for reopened runs that need a slot again.
+
+        Return a rejection if a limit cannot be rendered from a run's parameters.
+        """
         db = self._tx.db
         by_template = defaultdict[str, list[int]](list)
         for number, run in reopened.items():
             if number not in self._is_holding:
+                # The run neither holds a slot nor is in line for one.
                 by_template[run.template].append(number)
         for name, numbers in by_template.items():
             current = template_rows.find(db, name)
@@ -150,33 +160,38 @@ class _Runs:
         return None
 
     def missing_slot(self, number: int) -> RunLimit | None:
-        """Return the limit of a graph that needs a slot and does not hold one."""
+        """Return a graph's limit if the graph needs a slot and does not hold one. Otherwise return None."""
         limit = self.limits.get(number)
         if limit is None or self._is_holding.get(number) or self._max_holders(limit) is None:
             return None
         job = self.jobs[number]
-        # A run that started while its template had no limit continues without a slot.
+        # A graph that is already running without a slot started before its template had a limit, and may continue.
         return limit if job.terminal or job.is_unopened else None
 
     def check_room(self, needed: Mapping[int, Job], reopened: Mapping[int, ReopenedRun]) -> Rejection | None:
-        """Reject the retry unless each needed run can take its slot at once. `needed` has the job that cannot wait."""
+        """Return a rejection unless every run in `needed` can take its slot at once.
+
+        `needed` maps each of those runs to its job that cannot wait. Other reopened runs compete for the slots.
+        """
         takers = defaultdict[str, list[RunLimit]](list)
         for number in {*needed, *reopened}:
             if limit := self.missing_slot(number):
                 takers[slot_rules.digest(limit)].append(limit)
         blocked_jobs = {slot_rules.digest(self.limits[number]): job for number, job in needed.items()}
         for slot, job in blocked_jobs.items():
+            # `missing_slot` returns only limits that still apply, so `_max_holders` is never None here.
             max_holders = min(self._max_holders(limit) or 0 for limit in takers[slot])
             if not slots.has_room(self._tx, slot, len(takers[slot]), max_holders):
                 return rejections.slot_unavailable(job)
         return None
 
     def _max_holders(self, limit: RunLimit) -> int | None:
+        """Return how many runs the limit's template allows at once now, or None if it no longer has a limit."""
         return self._current.max_holders(limit.template, limit.limit)
 
 
 def renew(tx: Transaction, renewals: Mapping[int, Renewal]) -> None:
-    """Store the new settings of runs, and name the new slots in the headers of their jobs."""
+    """Store the new concurrency limits of runs, and update the slot headers of their jobs and step definitions."""
     if not renewals:
         return
     header_changes = _header_changes(renewals)
@@ -198,13 +213,14 @@ def renew(tx: Transaction, renewals: Mapping[int, Renewal]) -> None:
 
 
 def _header_changes(renewals: Mapping[int, Renewal]) -> dict[int, dict[str, str | None]]:
+    """Return the header changes, by job number, for the runs that move to another slot. None removes a header."""
     changes = defaultdict[int, dict[str, str | None]](dict)
     for run, old, new, members in renewals.values():
         if old and new and slot_rules.digest(old) == slot_rules.digest(new):
             continue
         for number in members:
             if old:
-                # Another run around this job may be moving to the slot that this one leaves.
+                # Remove the old header, unless another run around this job has just moved to that slot and set it.
                 changes[number].setdefault(slot_rules.header_name(old), None)
             if new:
                 changes[number].update(slot_rules.header(new, run))
@@ -212,7 +228,10 @@ def _header_changes(renewals: Mapping[int, Renewal]) -> dict[int, dict[str, str 
 
 
 def with_gate(job: Job, renewals: Mapping[int, Renewal]) -> Job:
-    """Make a run that is older than its limit hold its steps back until it has a slot."""
+    """Return the job with the OWNER flag if the retry gives its run a new limit, and otherwise unchanged.
+
+    The flag makes the run's steps wait until it has a slot. A run that started without a limit may not have it yet.
+    """
     if job.number in renewals and renewals[job.number].new is not None:
         return replace(job, graph_flags=job.graph_flags | OWNER)
     return job

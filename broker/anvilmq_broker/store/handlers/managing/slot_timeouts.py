@@ -25,8 +25,13 @@ class Messages(NamedTuple):
 
 
 def describe(tx: Transaction, nodes: Sequence[Job]) -> Messages:
-    """Describe a waiting run with these descendants. A retry has cleared their errors, but not their attempts."""
+    """Return the finish messages for a run that timed out waiting for a slot. `nodes` are the run's descendants.
+
+    If the run was being retried, the messages name its unfinished clean-up steps and its earlier failures. The retry
+    cleared the steps' errors, so these are read from their stored attempts.
+    """
     if not any(node.starts or node.state is State.COMPLETED for node in nodes):
+        # No step has ever run, so this is a new run and not a retry.
         return Messages(slots.TIMED_OUT, {}, slots.TIMED_OUT)
     waiting = [node for node in nodes if node.is_held]
     errors = _last_errors(tx, [node for node in waiting if node.starts])
@@ -58,7 +63,7 @@ def _and_more(jobs: Sequence[Job], shown: int) -> str:
 
 
 def _last_errors(tx: Transaction, steps: Sequence[Job]) -> dict[int, str]:
-    """Describe the last attempt of each step, unless it completed. Such an attempt is not stored."""
+    """Return the error of each step's last attempt, by job number. A step whose last attempt completed has no entry."""
     if not steps:
         return {}
     errors = {}

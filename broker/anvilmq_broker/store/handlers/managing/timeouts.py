@@ -32,10 +32,12 @@ def split(command: Reap) -> Iterator[tuple[int, Reap]]:
 
 
 def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
+    """Apply expired timers: end attempts, expire jobs and graphs, and requeue jobs whose delay is over."""
     leases = [*command.undelivered, *command.abandoned, *command.timed_out, *command.stalled]
     numbers = [lease.number for lease in leases] + [ref.number for ref in (*command.expired, *command.parked)]
     jobs = {job.number: job for job in tx.load_many(numbers)}
-    stopping = _await_handlers(tx, jobs, command.timed_out)
+    # These attempts have timed out, but stay active for now so that their handlers can stop.
+    stopping = _postpone_timeouts(tx, jobs, command.timed_out)
     jobs |= stopping
     changes = ChangeBuffer(tx, list(jobs.values()))
 
@@ -52,8 +54,9 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
             job = changes.find(lease)
             if job is None or job.token != lease.token or job.number in stopping:
                 continue
-            # However an attempt ends after its timeout, it must count as an attempt that timed out.
+            # An attempt that was already waiting for its handler to stop counts as timed out, whichever timer ends it.
             changes.apply(execution.time_out(job, tx.context) if job.timed_out else decide(job, tx.context))
+    # `expire_graph` loads and saves jobs itself, so graphs are expired after the buffered changes are written.
     graphs = []
     for ref in command.expired:
         job = changes.find(ref)
@@ -72,8 +75,11 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
     return effects
 
 
-def _await_handlers(tx: Transaction, jobs: Mapping[int, Job], timed_out: Sequence[LeaseRef]) -> dict[int, Job]:
-    """Keep the attempts of runs that hold a slot active until their handlers stop, and return those jobs (rule 9.14)."""
+def _postpone_timeouts(tx: Transaction, jobs: Mapping[int, Job], timed_out: Sequence[LeaseRef]) -> dict[int, Job]:
+    """Mark timed-out attempts as stopping, without ending them, if their runs hold a slot. Return them by number.
+
+    Ending such an attempt could free the slot for another run while the handler is still running (rule 9.14).
+    """
     overdue = []
     for lease in timed_out:
         job = jobs.get(lease.number)

@@ -41,13 +41,25 @@ class Completions:
         """The completed jobs that have checkpoints, and may have unread input."""
 
     def take(self, command: Settle) -> tuple[bytearray, list[int], list[Effect]]:
-        """Collect the eligible items. Return the job states, the indexes of the remaining items, and the effects."""
-        staged, known = self._tx.staged, self._tx.cache.running
-        started, ended, seen, event_groups = staged.started, staged.ended, self._seen, self._event_groups
-        states, rest = bytearray(len(command.items)), list[int]()
+        """Collect the settlements that can be completed in bulk, for `write` to store.
+
+        Returns:
+            The new job state for each item, which is 0 if it was not collected, the indexes of the items that need the
+            general path, and the effects.
+        """
+        staged = self._tx.staged
+        known = self._tx.cache.running
+        started = staged.started
+        ended = staged.ended
+        seen = self._seen
+        event_groups = self._event_groups
+        states = bytearray(len(command.items))
+        rest: list[int] = []
         by_name: dict[tuple[str, str], list[tuple[int, int, str, int]]] = {}
         for index, item in enumerate(command.items):
-            number, token = item.number, item.token
+            number = item.number
+            token = item.token
+            # Only eligible attempts are cached. One may have started in this transaction or in an earlier one.
             running = started.get(token) or known.get(token)
             if number in seen or item.outcome != _COMPLETE or running is None or token in ended:
                 seen.add(number)
@@ -55,7 +67,10 @@ class Completions:
                 self._has_deferred_items = True
                 continue
             seen.add(number)
-            created, queue, name, flags = running.created_ms, running.queue, running.name, running.flags
+            created = running.created_ms
+            queue = running.queue
+            name = running.name
+            flags = running.flags
             if (
                 running.number != number
                 or created != item.created_ms
@@ -73,8 +88,11 @@ class Completions:
             if flags & schema.DURABLE:
                 self.durable.append(number)
             event_key = (queue.id, name, running.worker_id)
-            _, jobs = event_groups.get(event_key) or event_groups.setdefault(event_key, (queue, []))
-            jobs += (number, created, running.attempt)
+            event_group = event_groups.get(event_key)
+            if event_group is None:
+                event_group = event_groups[event_key] = (queue, [])
+            _, jobs = event_group
+            jobs += (number, created, running.attempt)  # The event log takes a flat list with three values per job.
             done = by_name.get((queue.name, name))
             if done is None:
                 done = by_name[queue.name, name] = []
@@ -84,7 +102,9 @@ class Completions:
             if item.result:
                 self._results.append((number, item.result_content_type or None, item.result))
             if key := running.key:
-                (self._singletons if flags & schema.SINGLETON else self._retained).append((queue.id, name, key, number))
+                # Completion frees a singleton key, and starts the retention period of any other idempotency key.
+                receipt_rows = self._singletons if flags & schema.SINGLETON else self._retained
+                receipt_rows.append((queue.id, name, key, number))
         return (
             states,
             rest,
@@ -114,18 +134,22 @@ class Completions:
 
 
 def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
-    """Update the parents of completed flow jobs, and let retention delete the completed jobs' children."""
+    """Tell the parents of completed flow jobs that they have fewer children to wait for, and return the effects.
+
+    This also lets retention delete the jobs' own children, and records the results of the runs whose roots completed.
+    """
     db = tx.db
     pins.unpin_children(tx, numbers)
     tx.staged.ended_watches |= tx.watched_by_run_slots(numbers)
     order = {number: at for at, number in enumerate(numbers)}
-    freed: dict[int, int] = {}
-    last: dict[int, int] = {}
+    freed: dict[int, int] = {}  # By parent, the number of its children that completed.
+    last: dict[int, int] = {}  # By parent, the position in `numbers` of the last of those children.
     possible_roots = dict.fromkeys(numbers, _COMPLETED)
     for parent, child in db.run_each("free_edges", numbers):
         possible_roots.pop(child, None)
         freed[parent] = freed.get(parent, 0) + 1
         last[parent] = max(last.get(parent, 0), order[child])
+    # `_count_down` updates the simple parents and removes them from `freed`. The loop below handles the rest.
     effects = _count_down(tx, freed) + template_results.record(db, possible_roots, tx.now_ms)
     released = []
     waiting: dict[int, int] = {}

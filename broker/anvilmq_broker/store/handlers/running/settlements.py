@@ -114,12 +114,17 @@ def _settle_one(
     completed: list[int],
     item: Settlement,
 ) -> int | Rejection:
+    """Apply one settlement, and return the job's new state or a rejection.
+
+    A settlement that repeats an earlier one gets the same response, from the job's row or from `earlier`. The numbers
+    of durable jobs that complete are appended to `completed`.
+    """
     job = changes.find(item)
     if job is None:
         return rejections.lease_lost(item, None)
     if job.token == item.token:
         if job.timed_out or item.timed_out:
-            # The report shows only that the handler has stopped. Its outcome came too late (rule 9.14).
+            # The attempt timed out, so its outcome is ignored. The report only shows the handler stopped (rule 9.14).
             timeout = execution.time_out(job, tx.context)
             changes.apply(timeout)
             return rejections.lease_lost(item, timeout.job)
@@ -136,10 +141,13 @@ def _settle_one(
         if item.discarded_failures and not job.cancel_requested:
             failures.discard(tx, change.job, item.discarded_failures)
         if job.durable and (item.discards_path or item.outcome == SettleOutcome.AWAIT_CHILDREN):
-            failures.discard_path(tx, job, job.started_at_ms if item.discards_path else 0)
+            # Later runs may skip the steps saved by this attempt, or all saved steps if the job now awaits children.
+            since_ms = job.started_at_ms if item.discards_path else 0
+            failures.discard_path(tx, job, since_ms)
         if job.durable and change.job.state == State.COMPLETED:
             completed.append(job.number)
         return int(change.job.state)
+    # The token is not the current lease, so this is either a repeated settlement or a lost lease.
     if (response := execution.replayed_state(job, item)) is not None:
         return response
     return earlier.get((item.number, item.token, item.outcome)) or rejections.lease_lost(item, job)

@@ -134,14 +134,18 @@ class RunStarter:
         return None
 
     def _create(self, writer: JobWriter, run: Run, effects: list[Effect]) -> JobRef:
-        tx, definition = self._tx, run.scheduler.definition
+        """Buffer the job or flow of one rendered run, append to `effects`, and return the job or the flow's root."""
+        tx = self._tx
+        definition = run.scheduler.definition
+        # The run's job number was chosen in advance, so skip any earlier numbers that were left unused.
         if unused := run.number - tx.staged.next_number:
             tx.skip_numbers(unused)
         origin = Origin(NO_SCHEDULER if run.is_backfill else run.scheduler.number, definition.name, run.tick)
         if definition.spec.flow is None:
             return writer.add_run(run.nodes[0].job, origin, effects)
         effects.append(protocol.FlowsAdded(1, len(run.nodes)))
-        target, stored = definition.spec.flow, self._inputs.find_template(definition.spec.flow.template)
+        target = definition.spec.flow
+        stored = self._inputs.find_template(target.template)
         run_info = self._run_info(definition, run.tick, run.number)
         parameters = template.target_parameters(target, run_info)
         assert isinstance(parameters, str), "the run was rendered from these parameters"
