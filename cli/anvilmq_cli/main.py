@@ -104,11 +104,11 @@ def _root_command(only: str | None) -> Any:
 
 
 def build_app(only: str | None = None, *, is_plugin: bool = False) -> typer.Typer:
-    """Build the command tree. Building `only` one top-level command or group shortens the startup."""
+    """Build the command tree. If `only` names a command or group, the others are omitted to start faster."""
     app = _group(_HELP, *_root_parameters())
     app.info.cls = Overview
     for name, (command, options) in _COMMANDS.items():
-        # A kubectl command must not appear to run in the cluster when it does not.
+        # The kubectl plugin omits `try`, which runs on this machine but would appear to run in the cluster.
         if is_plugin and name == "try":
             continue
         if only in (None, name):

@@ -103,8 +103,11 @@ def register(
 ) -> None:
     """Add a command to an app, together with the options from `shared_options`.
 
-    A command that only reads files ignores the connection options before its name, so that it works through an alias
-    such as `anvilmq --url HOST:PORT`. Any other command refuses them unless it connects.
+    Args:
+        prints_data: Whether the command takes the options for the output format.
+        connects: Whether it takes the connection options. If not, using one is an error.
+        only_reads_files: Ignore connection options before the command's name instead of refusing them, so that it
+            works through an alias such as `anvilmq --url HOST:PORT`.
     """
     shared = shared_options(prints_data=prints_data, connects=connects)
     callback = _make_callback(command, shared, ignored=_CONNECTION if only_reads_files else ())
@@ -134,10 +137,15 @@ def with_signature(function: Callable[..., Any], parameters: list[inspect.Parame
 
 
 def _make_callback(command: Command, shared: list[inspect.Parameter], ignored: Container[str]) -> Callable[..., Any]:
+    """Wrap a command in a function for Typer, whose signature has the command's own and the `shared` options.
+
+    `ignored` names the options that are dropped if they come before the command's name.
+    """
     own = _own_parameters(command)
     context = inspect.Parameter("context", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=typer.Context)
 
     def call(context: typer.Context, **values: Any) -> None:
+        """Run the command. Shared options after its name override the root options, which come before it."""
         del values["help"]
         command_options = {parameter.name: values.pop(parameter.name) for parameter in shared}
         root_options = {name: value for name, value in _root_options(context).items() if name not in ignored}

@@ -123,18 +123,22 @@ async def _check_network(settings: Settings) -> AsyncIterator[Finding]:
 
 
 async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
+    """Yield the findings of every check that needs the broker. A check that the broker refuses is skipped."""
     sent_ms = cli.now_ms()
     info = await admin.get_server_info(system.GetServerInfoRequest())
     received_ms = cli.now_ms()
     yield Finding("connection", "ok", f"the broker responded in {received_ms - sent_ms} ms")
     # The broker read its clock at some point during the call, so only a time outside that interval shows skew.
-    if (skew_ms := max(sent_ms - info.now_at_ms, info.now_at_ms - received_ms)) > _MAX_CLOCK_SKEW_MS:
+    skew_ms = max(sent_ms - info.now_at_ms, info.now_at_ms - received_ms)
+    if skew_ms > _MAX_CLOCK_SKEW_MS:
         remedy = "Enable time synchronization on both machines."
         yield Finding("clock", "warning", f"the broker's clock differs by {time_text.short(skew_ms)}", remedy)
     else:
         yield Finding("clock", "ok", "in sync with the broker")
     for finding in _check_configuration(info):
         yield finding
+    # Each check comes with the names to report as skipped. The template check has none, because it reports only
+    # problems.
     for names, check in (
         (["storage"], partial(_check_storage, info.now_at_ms)),
         (["workers", "attempts"], _check_queues),
@@ -153,12 +157,14 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
 
 
 def _check_configuration(info: system.GetServerInfoResponse) -> Iterator[Finding]:
+    """Yield findings about the broker's version, features, limits, leader, durability and holds."""
     if (version := metadata.version("anvilmq")) == info.version:
         yield Finding("version", "ok", version)
     else:
         remedy = "Upgrade the older one to use all features."
         yield Finding("version", "warning", f"client {version}, broker {info.version}", remedy)
-    # Other new features are refused when they are used. These arrived with run_times, and are only missing from reports.
+    # An older broker omits these reports without any error, so warn here. The run_times feature stands in for them,
+    # because it arrived in the same release.
     if "run_times" not in info.features:
         missing = (
             "notices of failed backfills, metrics by job name, run IDs in the audit log, and reports of a run's time, "
@@ -249,13 +255,14 @@ async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:
 
 
 async def _check_templates(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
-    lines = SlotLines(admin, now_ms)
+    """Yield each template's warnings, and the problems of runs that wait for its concurrency slots."""
+    slot_lines = SlotLines(admin, now_ms)
     async for page in pages(admin.list_flow_templates, ListFlowTemplatesRequest(), lambda page: page.templates, None):
         for template in page.templates:
             for warning in template.warnings:
                 yield Finding("templates", "warning", f"{template.name}: {warning}", "Correct and apply the template.")
             if template.HasField("concurrency"):
-                async for detail, remedy in lines.problems(template.name):
+                async for detail, remedy in slot_lines.problems(template.name):
                     yield Finding("slots", "warning", detail, remedy)
 
 

@@ -1,4 +1,4 @@
-"""Finds long lines for the concurrency slots of templates, and runs that wait for each other (rule 9.14)."""
+"""Finds long waits for the concurrency slots of templates, and runs that wait for each other (rule 9.14)."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ class Problem(NamedTuple):
 
 
 class SlotLines:
-    """Examines one limited template at a time, and reports each cycle of runs only once."""
+    """Examines the runs that wait for a template's concurrency slots, and reports each deadlock only once."""
 
     def __init__(self, admin: Admin, now_ms: int) -> None:
         self._admin = admin
         self._now_ms = now_ms
-        self._reported: set[str] = set()
+        self._reported_flows: set[str] = set()
 
     async def problems(self, template: str) -> AsyncIterator[Problem]:
-        """Yield the problems of a template that has a limit."""
+        """Yield the problems of a template that has a concurrency limit."""
         try:
             async for problem in self._examine(template):
                 yield problem
@@ -41,6 +41,7 @@ class SlotLines:
             return
 
     async def _examine(self, template: str) -> AsyncIterator[Problem]:
+        """Yield a problem for runs that the limit does not count, for a long wait for slots, and for a deadlock."""
         runs = (await self._admin.get_flow_template(GetFlowTemplateRequest(name=template))).template.runs
         if runs.uncounted:
             yield Problem(f"{template}: {job_reasons.uncounted_runs(runs.uncounted)}", "Wait for them, or cancel them.")
@@ -48,38 +49,48 @@ class SlotLines:
             return
         oldest = (await self._admin.get_job(GetJobRequest(job_id=runs.oldest_waiting_job_id))).job
         if not flow_steps.awaits_slot(oldest):
-            return
+            return  # It has stopped waiting since the template was read.
         waited_ms = self._now_ms - oldest.wait.since_at_ms
         if runs.waiting >= _LONG_LINE or waited_ms >= _LONG_WAIT_MS:
-            # The broker examines 1,000 runs, some of which hold the slots.
-            bound = "at least " if runs.unpinned + runs.outdated >= _MAX_COUNTED or runs.waiting >= _MAX_COUNTED else ""
+            # The broker stops counting at 1,000 unfinished runs, including those that hold slots, so more may wait.
+            unfinished = runs.unpinned + runs.outdated
+            is_count_capped = unfinished >= _MAX_COUNTED or runs.waiting >= _MAX_COUNTED
+            bound = "at least " if is_count_capped else ""
             count = "1 run is" if runs.waiting == 1 else f"{bound}{runs.waiting:,} runs are"
             yield Problem(
                 f"{template}: {count} waiting for a slot, the oldest for {time_text.short(waited_ms)}",
                 f"Raise concurrency.limit, or run `anvilmq job why {oldest.job_id}` to find the holder.",
             )
         cycle = await self._find_cycle(oldest)
-        if cycle and self._reported.isdisjoint(cycle):
-            self._reported.update(cycle)
+        if cycle and self._reported_flows.isdisjoint(cycle):
+            self._reported_flows.update(cycle)
             yield Problem(
                 f"the runs {' and '.join(cycle)} are waiting for each other's slots",
                 f"Cancel one of them with `anvilmq flow cancel {cycle[-1]}`.",
             )
 
     async def _find_cycle(self, waiter: Job) -> list[str]:
-        """Follow each waiter to its holder, and return the flows of the holders if that leads back to one of them."""
-        flows: dict[str, str] = {}
+        """Return the IDs of the flows that wait for each other's slots, or an empty list if no deadlock is found.
+
+        The search goes from `waiter` to the run that holds its slot, then to the run that this holder waits for, and so
+        on. Reaching a holder twice shows a cycle.
+        """
+        flow_by_holder: dict[str, str] = {}
         holder_id = waiter.wait.holder_job_id
-        while holder_id and holder_id not in flows and len(flows) < _MAX_FOLLOWED_RUNS:
+        while holder_id and holder_id not in flow_by_holder and len(flow_by_holder) < _MAX_FOLLOWED_RUNS:
             request = flow_steps.whole_flow(holder_id)
             request.from_root = False
             holder = (await self._admin.get_flow(request)).root
-            flows[holder_id] = holder.job.flow_id
+            flow_by_holder[holder_id] = holder.job.flow_id
             waits = [node.job.wait for node in proto_values.walk(holder) if flow_steps.awaits_slot(node.job)]
             # A loop's items can wait for each other's slots in turn, which is no cycle.
             inside = {node.job.job_id for node in proto_values.walk(holder)}
-            holder_id = next((wait.holder_job_id for wait in waits if wait.holder_job_id not in inside), "")
-        if holder_id not in flows:
+            outside_holders = [wait.holder_job_id for wait in waits if wait.holder_job_id not in inside]
+            if not outside_holders:
+                return []
+            holder_id = outside_holders[0]
+        if holder_id not in flow_by_holder:
             return []
-        in_cycle = list(flows)[list(flows).index(holder_id) :]
-        return sorted({flows[holder] for holder in in_cycle})
+        visited = list(flow_by_holder)
+        in_cycle = visited[visited.index(holder_id) :]
+        return sorted({flow_by_holder[holder] for holder in in_cycle})

@@ -63,11 +63,13 @@ class Report:
     async def run(self, admin: Admin, request: Request, total: int) -> None:
         """Send the request until the broker has processed every matching job."""
         pages = ActionPages(request)
-        # A cancellation skips only the jobs whose workers have already been asked to stop.
+        # A cancellation has no SKIPPED outcome. It skips only jobs whose workers were already asked to stop, so those
+        # count as signalled.
         skipped = SKIPPED if SKIPPED in self._outcomes else "signalled"
         with self.progress(total) as progress:
             while pages.more:
                 await _send(admin, pages, progress)
+                # `pages.result` holds the totals so far, so the counts are replaced rather than added to.
                 self.counts = Counter({self.success: pages.result.changed, "signalled": pages.result.signalled})
                 self.counts[skipped] += pages.result.skipped
         for reason, message in sorted(pages.result.skip_reasons.items()):

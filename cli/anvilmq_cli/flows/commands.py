@@ -172,7 +172,8 @@ async def run(
     from anvilmq_cli.flows import template_values
     from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
 
-    headers, key = values.pairs("--header", header), values.key("--run-key", run_key)
+    headers = values.pairs("--header", header)
+    key = values.key("--run-key", run_key)
     run_time_ms = template_values.run_time_ms(at, time_zone)
     async with cli.admin() as admin:
         parameters_json = await template_values.for_run(cli, admin, template, param, params)
@@ -281,6 +282,7 @@ async def list_flows(
     )
     if "running" in words:
         request.root_states.extend(flow_steps.RUNNING_STATES)
+    # A bound of 0 would mean no bound, so a very large age is clamped to 1 ms after the epoch.
     if since is not None:
         request.created_after_at_ms = max(1, cli.now_ms() - times.duration_ms("--since", since))
     if before is not None:
@@ -289,6 +291,7 @@ async def list_flows(
     times_by_flow: dict[str, str] = {}
 
     async def list_page(request: ListFlowsRequest) -> ListFlowsResponse:
+        """Fetch a page. For a table, also add its flows' parameters and run times to the dicts that the view reads."""
         page = await admin.list_flows(request)
         if cli.printer.format.is_table:
             summaries = await run_parameters.fetch(admin, [job.job_id for job in page.roots])
@@ -311,10 +314,11 @@ async def get_flow(cli: Cli, flow_id: RootId) -> int:
         response = await admin.batch_get_flows(BatchGetFlowsRequest(flow_ids=[flow_id]))
         if not response.flows:
             raise exits.CommandExit(exits.NOT_FOUND, f"error: flow {flow_id} not found (FLOW_NOT_FOUND)")
-        # Unlike a summary, this has the values in full.
+        # The summary above shortens the parameter values, so fetch them in full.
         source = await admin.get_flow(GetFlowRequest(job_id=flow_id, depth=1, include_source=True))
     flow = response.flows[0]
-    flow.template, flow.template_version = source.template, source.template_version
+    flow.template = source.template
+    flow.template_version = source.template_version
     if source.HasField("run_time"):
         flow.run_time.CopyFrom(source.run_time)
     flow.defaults.update(run_parameters.split(source.defaults_json))

@@ -40,8 +40,10 @@ def to_tree(document: Any) -> FlowNode:
 
 def warnings(document: Any) -> list[str]:
     """List the likely mistakes in a valid document."""
-    if "root" in document:
+    is_protobuf_json = "root" in document
+    if is_protobuf_json:
         return list(foreign_references.warnings(document))
+    # A manifest has its fields under `spec`, and a bare spec has them at the top level.
     spec = validation.without_empty_fields(document.get("spec", document), _BareSpec)
     prefix = "spec." if "spec" in document else ""
     mistakes = [*pod_checks.problems("FlowTemplate", spec), *pitfalls.of_template(spec)]
@@ -54,7 +56,7 @@ def outline(document: Any) -> workspaces.Outline:
 
 
 def workspace_parameters(document: Any) -> list[str]:
-    """List the parameters that the workspace of a valid document uses."""
+    """List the parameters that a valid document refers to in its workspace's size."""
     workspace = _spec(document).workspace
     return PARAMETER.findall(workspace.size) if workspace else []
 
@@ -76,6 +78,7 @@ def _parse(document: Any) -> FlowTemplate:
 
 
 def _build(name: str, spec: TemplateSpec) -> FlowTemplate:
+    """Validate a template's spec, and convert it to a protobuf message. Raises ManifestError."""
     validation.check_template(spec)
     template = convert.template(name, spec, msgspec.json.encode)
     if template.root.on_failure:

@@ -95,7 +95,7 @@ class _LiveProgress:
             self._live.stop()
 
     def show(self, flow: GetFlowResponse) -> None:
-        """Update the display with the flow's latest state."""
+        """Redraw the live tree, or print a progress line at intervals if there is no live display."""
         self.last = flow
         if self._live is not None:
             from rich.text import Text
@@ -105,6 +105,8 @@ class _LiveProgress:
         elif self._cli.clock.monotonic() - self._reported_at >= REPORT_INTERVAL_S:
             self._reported_at = self._cli.clock.monotonic()
             self._cli.terminal.note(f"flow {flow.root.job.job_id}: {progress_line(flow)}")
-            if (job := next(flow_steps.blocked_jobs(flow.root), None)) and job.job_id != self._reported_job:
+            # Explain the first blocked job, unless it is the one that was explained last.
+            job = next(flow_steps.blocked_jobs(flow.root), None)
+            if job and job.job_id != self._reported_job:
                 self._reported_job = job.job_id
                 self._cli.terminal.note(job_reasons.explain_blocked(job))

@@ -48,10 +48,12 @@ class LogPrinter:
         self._flow_id = flow_id
         self._only_failed = only_failed
         self._readers: dict[str, LogReader] = {}
+        # The ID and the finish time of each job whose log has been printed to its end.
         self._finished: set[tuple[str, int]] = set()
         self.is_empty = True
 
     async def print_new_lines(self) -> None:
+        """Print the lines that the flow's jobs have logged since the last call, in the order in which they started."""
         from anvilmq_proto.v1.job_service_pb2 import JobFilter, ListJobsRequest
         from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED
 
@@ -60,15 +62,21 @@ class LogPrinter:
         pages = paging.pages(self._admin.list_jobs, request, lambda page: page.jobs, None)
         jobs = [job async for page in pages for job in page.jobs]
         paths: dict[str, str] = {}
-        for job in (job for job in jobs if job.job_id != self._flow_id):
-            paths[job.job_id] = ".".join([*filter(None, map(paths.get, job.parent_ids)), job.node_key])
+        # Parents are listed before their children. The root has the flow's ID, and is left out of the paths.
+        for job in jobs:
+            if job.job_id != self._flow_id:
+                parent_paths = [paths[parent] for parent in job.parent_ids if paths.get(parent)]
+                paths[job.job_id] = ".".join([*parent_paths, job.node_key])
         if self._only_failed:
             failures = [job for job in jobs if job.state == JOB_STATE_FAILED]
             parents = {parent for job in failures for parent in job.parent_ids}
+            # Leave out a parent that never ran itself, and failed only because a child did.
             jobs = [job for job in failures if job.attempt or job.job_id not in parents]
         else:
+            # Only jobs that have started have logs, apart from the root, which has the log of the run itself.
             jobs = [job for job in jobs if job.starts or job.job_id == self._flow_id]
         for job in sorted(jobs, key=lambda job: job.started_at_ms):
+            # A retry changes the finish time, so a retried job is read again.
             if (job.job_id, job.finished_at_ms) not in self._finished:
                 await self.print_job(job, paths.get(job.job_id, job.name))
 
@@ -83,7 +91,7 @@ class LogPrinter:
             cli.printer.value({"step": path, "jobId": job.job_id, **cli.printer.as_json(line)})
 
     async def print_job(self, job: Job, path: str) -> None:
-        """Print the new lines of one job's log."""
+        """Print the new lines of one job's log. With `only_failed`, also print its error."""
         from anvilmq import errors
         from anvilmq_cli.calls.waiting import LogReader
         from anvilmq_cli.output import job_views
@@ -100,4 +108,5 @@ class LogPrinter:
             cli.terminal.note(f"{path} failed (job {job.job_id}): {job.finish_message or job_views.last_error(job)}")
         if job.finished_at_ms:
             self._finished.add((job.job_id, job.finished_at_ms))
-        self.is_empty &= not (lines or self._only_failed)
+        if lines or self._only_failed:
+            self.is_empty = False

@@ -51,14 +51,18 @@ async def retry(
 
     first_step = _only_value("--from", from_step, "retry from one step at a time")
     done_steps = list(dict.fromkeys(done or ()))
-    if done_steps and ("" in done_steps or first_step is not None):
+    has_empty_name = "" in done_steps
+    is_combined_with_from = bool(done_steps) and first_step is not None
+    if has_empty_name or is_combined_with_from:
         raise exits.UsageError("--done", "must name a step, and cannot be used with --from")
     request: RetryFlowRequest | RetryJobRequest = _flow_request(cli, flow_id, done_steps, result)
     async with cli.admin() as admin:
         if first_step is not None:
+            # --from retries that step's job instead of the whole flow.
             root = (await step_lookup.fetch(admin, flow_id)).root
             request = RetryJobRequest(job_id=step_lookup.named(root, first_step))
         request.reset_attempts = reset_attempts
+        # Refuse a retry that needs files from a deleted workspace. `retry_from` words the remedy in that error.
         await lost_files.check(admin, request, retry_from="use --from")
         if dry_run:
             _print_plan(cli, await retry_plans.fetch(admin, request), flow_id)
@@ -71,7 +75,10 @@ async def retry(
 
 
 def _only_value(flag: str, given: list[str] | None, remedy: str) -> str | None:
-    """Refuse different values for an option, because ignoring one of them would repeat or lose work."""
+    """Return the value of a repeatable option, or None if it is unset.
+
+    Raises UsageError if it was given different values, because ignoring one of them would repeat or lose work.
+    """
     if not given:
         return None
     if len(set(given)) > 1:
@@ -80,6 +87,7 @@ def _only_value(flag: str, given: list[str] | None, remedy: str) -> str | None:
 
 
 def _flow_request(cli: Cli, flow_id: str, done_steps: list[str], results: list[str] | None) -> RetryFlowRequest:
+    """Build the request that retries a whole flow, from --done and --result. Raises UsageError."""
     from anvilmq.tooling import retry_plans
     from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
 
@@ -101,6 +109,7 @@ def _flow_request(cli: Cli, flow_id: str, done_steps: list[str], results: list[s
 
 
 def _print_flow_retry(cli: Cli, response: RetryFlowResponse, done_steps: list[str], flow_id: str) -> None:
+    """Print the steps that a retry marked as done, the number of jobs that it retried, and its warnings."""
     from anvilmq.tooling import retry_plans
 
     parts = []
@@ -119,6 +128,7 @@ def _print_flow_retry(cli: Cli, response: RetryFlowResponse, done_steps: list[st
 
 
 def _print_plan(cli: Cli, plan: PlanRetryResponse, flow_id: str) -> None:
+    """Print what a retry would do, for --dry-run."""
     from anvilmq.tooling import retry_plans
 
     steps = retry_plans.steps_to_run(plan)
@@ -134,6 +144,7 @@ def _print_plan(cli: Cli, plan: PlanRetryResponse, flow_id: str) -> None:
         for step in steps:
             repeats = " again, although it has completed" if retry_plans.has_completed(step) else ""
             cli.terminal.out(f"{retry_plans.name_of(step)} would run{repeats}")
+        # Only graphs have nodes that no worker runs, such as the root, loops and approvals.
         is_graph = any(step.jobless for step in plan.steps)
         if steps and is_graph:
             cli.terminal.note("a step is skipped if its when or runIf is not met")
@@ -153,6 +164,10 @@ def _print_warnings(
     *,
     is_applied: bool = True,
 ) -> None:
+    """Print a retry's side effects: templates that move to their current revision, and work that is not undone.
+
+    `is_applied` is false for a dry run. The broker's own warnings follow.
+    """
     from anvilmq.tooling import job_reasons
 
     if response.pinned_templates:

@@ -110,6 +110,7 @@ async def approve(
     from anvilmq_proto.v1.flow_service_pb2 import DecideApprovalRequest
     from anvilmq_proto.v1.job_service_pb2 import SignalJobRequest
 
+    # The broker treats an empty value as `true`.
     value = b"" if data is None else values.json_text("--data", data, cli.terminal)
     if if_started_at is not None:
         return await _decide(cli, flow_id, step, if_started_at, DecideApprovalRequest(approve_json=value.decode()))
@@ -160,7 +161,11 @@ async def reject(
 
 
 async def _decide(cli: Cli, flow_id: str, step: str | None, started_at: str, request: DecideApprovalRequest) -> int:
-    """Approve or reject a step, unless it has been retried since it started at this time."""
+    """Send the approval or rejection in `request`, and print the outcome.
+
+    The broker refuses it if the step has been retried since `started_at`. Without a `step`, it applies to the only step
+    that is waiting.
+    """
     from anvilmq_cli.input import step_lookup
 
     request.if_started_at_ms = _start_time_ms(started_at)
@@ -178,7 +183,7 @@ async def _decide(cli: Cli, flow_id: str, step: str | None, started_at: str, req
 
 
 def _start_time_ms(text: str) -> int:
-    """Parse a start time as `flow approvals` prints it in a table or in JSON."""
+    """Parse --if-started-at, which is either Unix milliseconds or an ISO 8601 time with a UTC offset."""
     if re.fullmatch("[1-9][0-9]{0,14}", text):
         return int(text)
     with suppress(ValueError):

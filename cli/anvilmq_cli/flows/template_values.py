@@ -55,6 +55,7 @@ def errors_named_by_flag(pairs: list[str] | None, params_json: str | None) -> It
     except CallError as error:
         if (problem := error.fields.get("parameters_json")) is not None:
             in_pairs = error.metadata.get("parameter") in values.pairs("--param", pairs)
+            # Blame --params only if it was given and the faulty parameter did not come from --param.
             flag = "--param" if in_pairs or params_json is None else "--params"
             error.fields = {flag: problem.removeprefix("parameters_json: ")}
         for field, flag in (("run_time_ms", "--at"), ("time_zone", "--time-zone")):
@@ -64,7 +65,7 @@ def errors_named_by_flag(pairs: list[str] | None, params_json: str | None) -> It
 
 
 def run_time_ms(at: str | None, time_zone: str | None) -> int:
-    """Convert --at, or return 0 for the current time. Raises UsageError."""
+    """Return --at in Unix milliseconds, or 0 if it is unset, which means now. Raises UsageError."""
     moment = None if at is None else times.date_or_time("--at", at)
     try:
         return run_times.to_request_ms(moment, time_zone or "")

@@ -88,10 +88,13 @@ async def apply(
 
     async def upsert(admin: Admin, template: FlowTemplate) -> UpsertFlowTemplateResponse:
         response = await admin.upsert_flow_template(UpsertFlowTemplateRequest(template=template, dry_run=dry_run))
-        if response.outcome == UPSERT_OUTCOME_UPDATED and (count := response.template.runs.unpinned):
-            cli.terminal.note(f"warning: {template.name}: {job_reasons.edit_reaches_runs(count)}")
-        if count := response.template.runs.uncounted:
-            cli.terminal.note(f"warning: {template.name}: {job_reasons.uncounted_runs(count)}")
+        runs = response.template.runs
+        # Unpinned runs are unfinished runs that are not tied to a revision, so the edit affects them.
+        if response.outcome == UPSERT_OUTCOME_UPDATED and runs.unpinned:
+            cli.terminal.note(f"warning: {template.name}: {job_reasons.edit_reaches_runs(runs.unpinned)}")
+        # Uncounted runs began before the current concurrency limit, which therefore ignores them.
+        if runs.uncounted:
+            cli.terminal.note(f"warning: {template.name}: {job_reasons.uncounted_runs(runs.uncounted)}")
         return response
 
     return await applying.apply(cli, _entries(cli, files), views.upserted(), upsert, dry_run=dry_run)
@@ -129,6 +132,8 @@ def lint(cli: Cli, files: Files) -> int:
     entries = documents.skip_other_resources(_entries(cli, files), "FlowTemplate", cli.terminal)
     problems: dict[str, list[str]] = {}
     warnings: dict[str, list[str]] = {}
+    # An entry's value is its template, or the error that made it invalid. An outline summarizes a template for the
+    # checks that span nested templates.
     outlines = {
         one.value.name: flow_files.outline(one.document) for one in entries if not isinstance(one.value, ManifestError)
     }

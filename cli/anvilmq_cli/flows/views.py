@@ -61,7 +61,10 @@ def summary(now_ms: int, root: types.Job) -> View[flows.FlowSummary]:
 
 
 def roots(now_ms: int, parameters: Mapping[str, str], times: Mapping[str, str]) -> View[types.Job]:
-    """Return the view for `flow list`, which shows each flow's root job. The mappings are by flow ID."""
+    """Return the view for `flow list`, which shows each flow's root job.
+
+    `parameters` and `times` map each flow's ID to the text of its parameters and of its run time.
+    """
     return View(
         columns=(
             Column("ID", lambda job: job.job_id),

@@ -36,18 +36,28 @@ class Entry(msgspec.Struct, Generic[T], frozen=True):
 
 
 def read(paths: Iterable[str], terminal: Terminal, convert: Callable[[Any], T]) -> list[Entry[T]]:
-    """Read and convert every document in the files. Raises UsageError if a file cannot be parsed or is empty."""
+    """Read and convert every document in the files.
+
+    A document that cannot be converted gets an entry with a ManifestError as its value. Raises UsageError if a file
+    cannot be parsed or is empty.
+    """
     entries: list[Entry[T]] = []
     for path in paths:
-        source, data = files.display_name(path), files.read("", path, terminal)
+        source = files.display_name(path)
+        data = files.read(flag="", path=path, terminal=terminal)
         documents = parse(data, source)
         if not documents:
             raise UsageError("", f"{source} contains no definitions")
-        if any(map(_kind, documents)):
+        has_manifests = any(_kind(document) for document in documents)
+        if has_manifests:
             warn_of_booleans(yaml_loader.lines_with_booleans(data), source, terminal)
         for position, document in enumerate(documents, start=1):
             name = _name(document)
-            where = f"{source}{f' ({position})' if len(documents) > 1 else ''}{f': {name}' if name else ''}"
+            where = source
+            if len(documents) > 1:
+                where += f" ({position})"
+            if name:
+                where += f": {name}"
             try:
                 entries.append(Entry(where, convert(document), document))
             except (ValueError, TypeError, RecursionError) as error:
@@ -57,9 +67,10 @@ def read(paths: Iterable[str], terminal: Terminal, convert: Callable[[Any], T]) 
 
 
 def warn_of_booleans(lines: list[int], source: str, terminal: Terminal) -> None:
-    """Warn of the lines of a manifest that kubectl reads differently."""
+    """Warn that these lines have an unquoted y or n, which kubectl would read as a boolean."""
     if lines:
-        listed = f"line{'s' * (len(lines) > 1)} {', '.join(map(str, lines))}"
+        noun = "lines" if len(lines) > 1 else "line"
+        listed = f"{noun} {', '.join(map(str, lines))}"
         terminal.error(f"warning: {source}: {listed}: kubectl reads y and n as booleans; put them in quotes")
 
 
@@ -84,9 +95,13 @@ def reject_duplicates(entries: list[Entry[T]], kind: str, name_of: Callable[[T],
 
 
 def skip_other_resources(entries: list[Entry[T]], kind: str, terminal: Terminal) -> list[Entry[T]]:
-    """Drop Secrets, ConfigMaps and AnvilMQ's other kinds, with a note for each, unless nothing would remain."""
+    """Return the entries without Secrets, ConfigMaps and AnvilMQ resources other than `kind`, noting each one.
+
+    If that would leave nothing, return all the entries, so that the caller reports them as errors.
+    """
     others = {}
     for index, entry in enumerate(entries):
+        # The kind is empty for any other document, such as a bare spec, which is kept.
         other = _kind(entry.document) or _data_kind(entry.document)
         if other not in ("", kind):
             others[index] = other
@@ -105,6 +120,7 @@ def _kind(document: Any) -> str:
 
 
 def _data_kind(document: Any) -> str:
+    """Return "Secret" or "ConfigMap" if the document is one, or else an empty string."""
     match document:
         case {"apiVersion": "v1", "kind": "Secret" | "ConfigMap" as kind}:
             return str(kind)

@@ -287,7 +287,7 @@ def from_line(line: bytes, queue: str, name: str | None) -> JobSpec:
     if wrong_encoding := parsing.encoding_problem(line):
         raise LineError(wrong_encoding)
     if name is not None:
-        _decode(line, msgspec.Raw)
+        _decode(line, msgspec.Raw)  # Only checks that the line is valid JSON.
         return _spec(queue, {"name": name}, line)
     try:
         # Decoding to Raw preserves the payload's key order and number precision.
@@ -298,7 +298,9 @@ def from_line(line: bytes, queue: str, name: str | None) -> JobSpec:
     if data is not None and "dataBase64" in fields:
         raise LineError("cannot be combined with data", "dataBase64")
     rest = {key: msgspec.json.decode(raw) for key, raw in fields.items()}
-    return _spec(queue, rest, _from_base64(rest) if data is None else bytes(data))
+    # `_from_base64` removes dataBase64 from `rest`, and returns an empty payload if it is absent.
+    payload = _from_base64(rest) if data is None else bytes(data)
+    return _spec(queue, rest, payload)
 
 
 def _decode(line: bytes, type_: type[T]) -> T:

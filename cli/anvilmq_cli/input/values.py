@@ -91,6 +91,7 @@ def _read(flag: str, text: str, terminal: Terminal) -> tuple[str, bytes]:
 
 
 def _check_json(flag: str, data: bytes, source: str, remedy: str) -> None:
+    """Raise UsageError unless the data is valid JSON. `source` says where it came from, and `remedy` can be empty."""
     from anvilmq.manifests import parsing
 
     if wrong_encoding := parsing.encoding_problem(data):
@@ -98,7 +99,10 @@ def _check_json(flag: str, data: bytes, source: str, remedy: str) -> None:
     try:
         msgspec.json.decode(data)
     except (msgspec.DecodeError, ValueError, RecursionError) as error:
-        raise UsageError(flag, f"{source} is not valid JSON: {error}{'; ' if remedy else ''}{remedy}") from error
+        message = f"{source} is not valid JSON: {error}"
+        if remedy:
+            message += f"; {remedy}"
+        raise UsageError(flag, message) from error
 
 
 def enum_name(flag: str, enum: EnumTypeWrapper, word: str) -> str:

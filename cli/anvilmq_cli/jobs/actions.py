@@ -72,9 +72,10 @@ def cancel(reason: str, *, force: bool = False) -> Action:
     """Return the action that cancels jobs."""
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+        """Cancel one job, and return its outcome and the number of jobs affected."""
         response = await admin.cancel_job(CancelJobRequest(job_id=job_id, reason=reason, force=force))
         if response.signalled:
-            return "signalled", 1
+            return "signalled", 1  # The job is running, and its worker has been asked to stop.
         # Older brokers do not set `ended_before`, so also check the state.
         ended = response.ended_before or response.state != types.JOB_STATE_CANCELLED
         return "ended" if ended else "cancelled", 1
@@ -93,7 +94,9 @@ def retry(
     """Return the action that retries jobs. Children go first so that their parents wait for them again."""
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+        """Retry one job and pass on its warnings, and return its outcome and the number of jobs affected."""
         request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
+        # Refuse a retry that needs files from a deleted workspace. `retry_from` words the remedy in that error.
         await lost_files.check(admin, request, retry_from="use `anvilmq flow retry --from` with the step")
         response = await admin.retry_job(request)
         if response.pinned_templates:
@@ -110,9 +113,10 @@ def retry(
 
 
 def redrive(failed_in: str, *, skip_compensated: bool, warn: Callable[[str], None]) -> Action:
-    """Return the action that sends dead letters back."""
+    """Return the action that runs failed jobs again by way of their follow-up jobs in a dead-letter queue."""
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+        """Redrive one dead letter and pass on its warnings, and return its outcome and the number of jobs affected."""
         response = await admin.redrive_job(RedriveJobRequest(job_id=job_id))
         if response.later_steps:
             warn(f"warning: job {response.job_id}: {job_reasons.later_steps(response.later_steps)}")
@@ -134,9 +138,11 @@ def promote(*, include_sleeping: bool) -> Action:
     """Return the action that makes delayed jobs due now."""
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+        """Make one delayed job due now, and return its outcome and the number of jobs affected."""
         if not include_sleeping:
             wait = (await admin.get_job(GetJobRequest(job_id=job_id))).job.wait
             kinds = {checkpoint.kind for checkpoint in wait.checkpoints}
+            # A durable handler's backoff after a failed step can always be cut short, unlike its other waits.
             if kinds - {types.CHECKPOINT_KIND_STEP_FAILURE}:
                 raise errors.JobStateConflict("its handler is waiting; add --include-sleeping to end a sleep")
         await admin.promote_job(PromoteJobRequest(job_id=job_id))

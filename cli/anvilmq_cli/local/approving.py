@@ -34,6 +34,7 @@ class Approver:
                 if not any(stubs.may_match(pattern, step) for step in self._steps):
                     raise UsageError(flag, f"no approval matches {pattern!r}; {stubs.list_paths(self._steps)}")
         for step in self._steps:
+            # An approval that no option decides needs a prompt, so fail now if there can be none.
             is_decided = any(self._decision_for(path) is not None for path in (step.path, step.item_path))
             if not is_decided and not terminal.stdin.isatty():
                 remedy = f"add --approve {step.path} or --reject {step.path}"
@@ -42,6 +43,7 @@ class Approver:
                 )
 
     def _decision_for(self, path: str) -> bool | None:
+        """Return False if --reject matches a step, or else True if --approve does, or None if neither does."""
         names = (path, stubs.without_indexes(path))
         if any(stubs.matches(pattern, *names) for pattern in self._rejected):
             return False
@@ -50,14 +52,17 @@ class Approver:
         return None
 
     async def run(self, admin: Admin) -> None:
-        """Decide approvals until cancelled."""
-        while self._steps:
+        """Poll for waiting approvals and decide each, until cancelled. Return at once if no step is an approval."""
+        if not self._steps:
+            return
+        while True:
             await asyncio.sleep(_POLL_S)
             for approval in (await admin.list_approvals(ListApprovalsRequest())).approvals:
                 is_approved = self._decision_for(approval.step)
                 if is_approved is None:
                     is_approved = await self._ask(approval.step)
                 request = DecideApprovalRequest(job_id=approval.job_id)
+                # Setting either field selects the verdict. An empty string means its default result or reason.
                 if is_approved:
                     request.approve_json = ""
                 else:

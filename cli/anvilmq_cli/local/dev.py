@@ -62,7 +62,10 @@ async def dev(
     for name, value in {"schedules": schedules, **flags}.items():
         if value and not file:
             raise exits.UsageError(f"--{name.replace('_', '-')}", "requires --file, such as --file import.yaml")
-    if not all(map(importlib.util.find_spec, ("structlog", "croniter", *(["watchfiles"] if reload else [])))):
+    broker_packages = ["structlog", "croniter"]
+    if reload:
+        broker_packages.append("watchfiles")
+    if not all(importlib.util.find_spec(package) for package in broker_packages):
         from anvilmq_common.install import install_command
 
         raise exits.CommandExit(exits.FAILED, f"error: the broker is not installed; run: {install_command('broker')}")

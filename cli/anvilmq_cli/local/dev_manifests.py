@@ -57,18 +57,22 @@ class DevManifests:
         with plans.as_usage_error():
             bundle = plans.read(paths, cli.terminal)
             self._plan = plans.build(bundle, steps.everything(bundle), flags)
-        self._stubbed = [step for step in self._plan.worker_steps if self._plan.stubs.covers(step)]
-        if has_app and self._stubbed:
-            problem = (
-                f"step {self._stubbed[0].path} is run by a worker, so the app could take its job instead of the stub"
-            )
+        # Worker steps have no pod or request in the manifests, so the user's own worker normally runs them.
+        self._stubbed_worker_steps = [step for step in self._plan.worker_steps if self._plan.stubs.covers(step)]
+        if has_app and self._stubbed_worker_steps:
+            path = self._stubbed_worker_steps[0].path
+            problem = f"step {path} is run by a worker, so the app could take its job instead of the stub"
             raise exits.UsageError("--stub", f"{problem}; stub only pods and requests, or remove --app")
         self._has_app = has_app
-        self._before_broker_ms = cli.now_ms()
+        self._before_broker_start_ms = cli.now_ms()
 
     @contextlib.asynccontextmanager
     async def running(self, address: str, directory: Path, *, is_persistent: bool) -> AsyncIterator[None]:
-        """Apply the manifests, and run their jobs during the block. Raises UsageError or CommandExit."""
+        """Apply the manifests to the broker at `address`, and run their jobs during the block.
+
+        `directory` is the broker's data directory, and `is_persistent` says whether it outlives the command. Raises
+        UsageError or CommandExit.
+        """
         cli = self._cli
         plan = self._plan
         state_path = directory / _STATE_FILE
@@ -81,14 +85,19 @@ class DevManifests:
                 await self._apply(admin, state, state_path)
             app = await stack.enter_async_context(Anvil(address))
             runner = Runner(app, plan.bundle, plan.stubs, cli.clock, StepPrinter(cli.terminal, plan), node)
-            handlers = routing.runner_jobs(plan.handlers, self._stubbed, None)
+            handlers = routing.runner_jobs(plan.handlers, self._stubbed_worker_steps, app=None)
             await stack.enter_async_context(session.serving(app, runner, handlers))
             if node is not None:
-                stack.callback(asyncio.create_task(self._remove_workspaces(node)).cancel)
+                sweeper = asyncio.create_task(self._sweep_workspaces(node))
+                stack.callback(sweeper.cancel)
             self._print_notes()
             yield
 
     async def _apply(self, admin: Admin, state: _State, state_path: Path) -> None:
+        """Store the manifests' definitions in the broker, and start the FlowRuns that have not been started before.
+
+        `state` records what earlier starts applied, so that schedulers that have left the manifests are deleted.
+        """
         bundle = self._plan.bundle
         await applying.apply_definitions(admin, bundle)
         schedulers = bundle.of(JOB_SCHEDULER)
@@ -113,7 +122,7 @@ class DevManifests:
     async def _cancel_new_runs(self, admin: Admin, scheduler: str) -> None:
         """Cancel the ticks that the broker fired while starting, before the scheduler was suspended or deleted."""
         request = CancelJobsRequest(
-            filter=JobFilter(scheduler=scheduler, created_after_at_ms=self._before_broker_ms),
+            filter=JobFilter(scheduler=scheduler, created_after_at_ms=self._before_broker_start_ms),
             all_queues=True,
             reason="the schedule is suspended or was removed",
             force=True,
@@ -124,7 +133,8 @@ class DevManifests:
                 return
             request.page_token = response.next_page_token
 
-    async def _remove_workspaces(self, node: Node) -> None:
+    async def _sweep_workspaces(self, node: Node) -> None:
+        """Remove the expired workspace volumes periodically, until cancelled."""
         from anvilmq.local.engine import connection
 
         while True:
@@ -134,12 +144,14 @@ class DevManifests:
             await asyncio.sleep(_SWEEP_S)
 
     def _print_notes(self) -> None:
+        """Print the manifests' warnings, and point out suspended schedules and queues that have no worker."""
         plan = self._plan
         terminal = self._cli.terminal
         plans.print_warnings(plan, [*plan.bundle.of(JOB_SCHEDULER), *(step.resource for step in plan.steps)], terminal)
         if plan.bundle.of(JOB_SCHEDULER) and not self._fires_schedules:
             terminal.note("schedules are suspended; start one with `anvilmq schedule run NAME`, or add --schedules")
-        queues = {step.target[0] for step in plan.worker_steps if step.target and step not in self._stubbed}
+        targets = [step.target for step in plan.worker_steps if step.target and step not in self._stubbed_worker_steps]
+        queues = {queue for queue, _ in targets}
         if queues and not self._has_app:
             terminal.error(f"warning: these queues need a worker of your own, or --app: {', '.join(sorted(queues))}")
 
@@ -154,6 +166,7 @@ def _load(path: Path) -> _State:
 
 
 def _save(path: Path, state: _State) -> None:
+    """Replace the state file atomically."""
     temporary = path.with_suffix(".tmp")
     temporary.write_bytes(msgspec.json.encode(state))
     temporary.replace(path)

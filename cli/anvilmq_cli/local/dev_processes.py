@@ -59,7 +59,9 @@ class DevBroker:
         with self._signal_handlers(), self._data_directory() as directory:
             broker = await self._start_broker(directory)
             try:
-                if not await self._finishes_first(self._until_ready(), broker):
+                # The wait also ends if the broker exits or a signal arrives.
+                is_ready = await self._finishes_first(self._until_ready(), broker)
+                if not is_ready:
                     return self._exit_code("the broker", broker)
                 async with contextlib.AsyncExitStack() as stack:
                     if manifests is not None:

@@ -44,17 +44,18 @@ class Plan(NamedTuple):
 
     @property
     def needs_engine(self) -> bool:
+        """Whether any pod really runs instead of being stubbed, which takes a container engine."""
         return any(defined.handler.pod is not None for defined in self.real)
 
     @property
     def worker_steps(self) -> list[Step]:
-        """The steps whose handler is not in the manifests."""
+        """The steps that need the user's own worker, because the manifests define no pod or request for their job."""
         return [step for step in self.steps if step.target and step.target not in self.handlers]
 
 
 @contextlib.contextmanager
 def as_usage_error() -> Iterator[None]:
-    """Report a mistake in a manifest as one in the command."""
+    """Turn a ManifestError in the block into a UsageError that names no option."""
     try:
         yield
     except ManifestError as error:
@@ -65,8 +66,9 @@ def read(paths: Iterable[str], terminal: Terminal) -> Bundle:
     """Read files, directories and standard input. Raises UsageError or ManifestError."""
     bundle = Bundle()
     for path in paths:
-        for name in [path] if path == "-" else map(str, bundles.files_in(Path(path))):
-            data = files.read("", name, terminal)
+        names = ["-"] if path == "-" else [str(file) for file in bundles.files_in(Path(path))]
+        for name in names:
+            data = files.read(flag="", path=name, terminal=terminal)
             bundle.add(data, files.display_name(name))
             documents.warn_of_booleans(yaml_loader.lines_with_booleans(data), files.display_name(name), terminal)
     if bundle.skipped:
@@ -76,12 +78,16 @@ def read(paths: Iterable[str], terminal: Terminal) -> Bundle:
 
 
 def build(bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags) -> Plan:
-    """Check that each step's pod or request can run or has a stub. Raises UsageError or ManifestError."""
+    """Return the plan for these steps, after checking that each pod or request can run or has a stub.
+
+    With --no-retry, this edits the bundle's jobs in place. Raises UsageError or ManifestError.
+    """
     if flags["no_retry"]:
         for job in bundle.jobs():
             job["maxAttempts"] = 1
     handlers = steps.handlers(bundle)
     stubs = _stubs(flags, runnable)
+    # `used` has the handlers of the runnable steps, and `real` has those that stubs do not fully replace.
     used = {step.target: handlers[step.target] for step in runnable if step.target in handlers}
     real = {step.target: used[step.target] for step in runnable if step.target in used and not stubs.covers(step)}
     volumes = _volumes(flags, used.values())
@@ -98,17 +104,19 @@ def build(bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags) -> Plan:
 
 
 def require_package(name: str) -> None:
-    """Raise CommandExit if a package of the extra for local runs is missing."""
+    """Raise CommandExit with the command that installs the `local` extra if this package is missing."""
     if importlib.util.find_spec(name) is None:
         raise exits.CommandExit(exits.FAILED, f"error: {name} is not installed; run: {install_command('local')}")
 
 
 def print_warnings(plan: Plan, resources: Iterable[Resource], terminal: Terminal) -> None:
-    """Print the warnings that the resources' status would have, and say how the pods differ from a cluster's."""
+    """Print the likely mistakes in these templates and schedulers, and the pod fields that a local run ignores."""
     checks = {FLOW_TEMPLATE: pitfalls.of_template, JOB_SCHEDULER: pitfalls.of_scheduler}
-    for resource in {(one.kind, one.name): one for one in resources if one.kind in checks}.values():
+    distinct = {(resource.kind, resource.name): resource for resource in resources if resource.kind in checks}
+    for resource in distinct.values():
         for warning in checks[resource.kind](resource.spec):
-            terminal.error(f"warning: {resource.error(f'spec.{warning}')}")
+            with_file_and_name = resource.error(f"spec.{warning}")
+            terminal.error(f"warning: {with_file_and_name}")
     ignored = preflight.ignored_fields(plan.real)
     if ignored:
         terminal.note(f"ignoring the fields that only a cluster applies: {', '.join(ignored)}")
@@ -117,6 +125,7 @@ def print_warnings(plan: Plan, resources: Iterable[Resource], terminal: Terminal
 
 
 def _stubs(flags: LocalFlags, runnable: Sequence[Step]) -> Stubs:
+    """Build the stubs from --stub and --fail. Raises UsageError if a result is not JSON or a pattern matches no job."""
     listed = []
     for pattern, text in values.pairs("--stub", flags["stub"]).items():
         try:
@@ -136,6 +145,10 @@ def _stubs(flags: LocalFlags, runnable: Sequence[Step]) -> Stubs:
 
 
 def _volumes(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str, Path]:
+    """Return the absolute directory for each --volume NAME=DIR.
+
+    Raises UsageError unless the directory exists, and a pod has a claim or a host path with that volume name.
+    """
     pods = [defined.handler.pod for defined in handlers if defined.handler.pod is not None]
     in_pods = [volume for pod in pods for volume in pod["spec"].get("volumes", ())]
     known = sorted({volume["name"] for volume in in_pods if volume.keys() & {"persistentVolumeClaim", "hostPath"}})
@@ -154,13 +167,15 @@ def _volumes(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str,
 
 
 def _images(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str, str]:
+    """Return the substitute for each --image OLD=NEW. Raises UsageError if NEW is empty or no pod can use OLD."""
     pods = [defined.handler.pod for defined in handlers if defined.handler.pod is not None]
     known = sorted({container["image"] for pod in pods for _, container in pod_checks.containers(pod)})
     substitutes = values.pairs("--image", flags["image"])
     for old, new in substitutes.items():
         if not new:
             raise exits.UsageError("--image", f"the new image for {old} is empty; write {old}=IMAGE")
-        # A misspelled name would otherwise run the original image.
+        # A misspelled name would otherwise run the original image. OLD can omit the tag or the digest, and an image
+        # with a `$(...)` reference could turn out to be any image.
         if not any("$(" in image or image == old or image.startswith((f"{old}:", f"{old}@")) for image in known):
             choices = f"use one of {', '.join(known)}" if known else "remove the option"
             raise exits.UsageError("--image", f"no pod has the image {old!r}; {choices}")

@@ -31,9 +31,11 @@ class StepPrinter(Listener):
         self._width = max((len(step.path) for step in plan.steps if step.target), default=0)
 
     def started(self, job: Job) -> None:
+        """Remember that this job's lines arrive through `logged`, so that they are not also printed from the broker."""
         self.echoed_jobs.add(job.id)
 
     def logged(self, step: str, line: str, level: str) -> None:
+        """Print a line after its step's padded path. With --quiet, print only warnings and errors."""
         self._width = max(self._width, len(step))
         if level in ("warning", "error"):
             self._terminal.error(f"{step:{self._width}} | {level}: {line}")
@@ -41,6 +43,7 @@ class StepPrinter(Listener):
             self._terminal.error(f"{step:{self._width}} | {line}")
 
     def rendered(self, step: str, pod: Mapping[str, Any]) -> None:
+        """Print a pod as a YAML document if --show-pods is set."""
         if self._shows_pods:
             self._terminal.error(f"--- # {step}\n{yaml_text.dump(pod).rstrip()}")
 
@@ -56,6 +59,7 @@ class OtherLogs(LogPrinter):
         self._printer = printer
 
     async def print_job(self, job: types_pb2.Job, path: str) -> None:
+        """Print the new lines of a job's log, unless the step printer already shows them as they are written."""
         if job.job_id not in self._printer.echoed_jobs:
             await super().print_job(job, path)
 

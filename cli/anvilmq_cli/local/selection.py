@@ -14,7 +14,11 @@ _KINDS: Final = (FLOW_RUN, JOB_SCHEDULER, FLOW_TEMPLATE)
 
 
 def choose(bundle: Bundle, name: str | None) -> Resource:
-    """Return the named resource, or else the only candidate of the first kind that has any. Raises UsageError."""
+    """Return the resource to run. Raises UsageError if there is none, or if the choice is ambiguous.
+
+    Without a name, FlowRuns are preferred to schedulers, and schedulers to templates. The preferred kind must have
+    exactly one candidate.
+    """
     runnable = [resource for kind in _KINDS for resource in bundle.of(kind)]
     if not runnable:
         raise UsageError("", "the input has no FlowRun, JobScheduler or FlowTemplate; add the file that defines one")
@@ -23,10 +27,13 @@ def choose(bundle: Bundle, name: str | None) -> Resource:
             if name.lower() in (resource.name, _full_name(resource)):
                 return resource
         raise UsageError("--name", f"the input has no resource named {name!r}; use one of {_names(runnable)}")
-    candidates = bundle.of(runnable[0].kind)
-    if runnable[0].kind == FLOW_TEMPLATE:
+    preferred_kind = runnable[0].kind
+    candidates = bundle.of(preferred_kind)
+    if preferred_kind == FLOW_TEMPLATE:
         nested = {inner.name for outer in candidates for inner in steps.nested_templates(bundle, outer)}
-        candidates = [template for template in candidates if template.name not in nested] or candidates
+        outermost = [template for template in candidates if template.name not in nested]
+        if outermost:  # There are none if the templates form a cycle.
+            candidates = outermost
     if len(candidates) > 1:
         raise UsageError("", f"the input has several resources to run; choose one with --name: {_names(candidates)}")
     return candidates[0]

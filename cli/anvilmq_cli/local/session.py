@@ -23,7 +23,10 @@ if TYPE_CHECKING:
 
 @contextlib.asynccontextmanager
 async def open_node(cli: Cli, plan: Plan, admin: Admin, store_id: str | None = None) -> AsyncIterator[Node | None]:
-    """Connect to the container engine, unless every pod is stubbed. Raises CommandExit."""
+    """Yield a Node that runs pods on the container engine, or None if no pod really runs. Raises CommandExit.
+
+    If `store_id` is set, it identifies broker data that outlives the command, and the workspaces are kept for it.
+    """
     if not plan.needs_engine:
         yield None
         return
@@ -41,11 +44,15 @@ async def open_node(cli: Cli, plan: Plan, admin: Admin, store_id: str | None = N
 
 @contextlib.asynccontextmanager
 async def serving(app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedHandler | None]) -> AsyncIterator[None]:
-    """Run these jobs during the block. Those that are still running afterwards are returned to their queues."""
+    """Run a worker that passes the jobs in `handlers` to the runner during the block.
+
+    Jobs that are still running afterwards are returned to their queues.
+    """
     if not handlers:
         yield
         return
-    logging.getLogger("anvilmq.worker").addFilter(lambda record: not _is_about(record, handlers))
+    # Drop the worker's own log records for these jobs, because the step printer already reports them.
+    logging.getLogger("anvilmq.worker").addFilter(lambda record: not _is_about_runner_job(record, handlers))
     routing.define_handlers(app, runner, handlers)
     worker = Worker(app, pools=routing.pools(app, routing.CONCURRENCY), prefetch=0, name="local")
     await worker.start()
@@ -55,7 +62,7 @@ async def serving(app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedH
         await worker.stop(grace="0")
 
 
-def _is_about(record: logging.LogRecord, handlers: Mapping[Target, DefinedHandler | None]) -> bool:
-    """Return whether the worker is logging one of the runner's attempts, which the printer already reports."""
+def _is_about_runner_job(record: logging.LogRecord, handlers: Mapping[Target, DefinedHandler | None]) -> bool:
+    """Return whether a log record's queue and job name are those of one of these handlers."""
     fields = vars(record)
     return (fields.get("queue"), fields.get("job_name")) in handlers

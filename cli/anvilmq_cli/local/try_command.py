@@ -50,7 +50,8 @@ async def try_manifests(
     helm template shop | anvilmq try - --name import --stub 'notify=null'
     """
     require_posix("`anvilmq try`")
-    if not all(map(importlib.util.find_spec, ("structlog", "croniter"))):
+    broker_packages = ("structlog", "croniter")
+    if not all(importlib.util.find_spec(package) for package in broker_packages):
         from anvilmq_common.install import install_command
 
         raise exits.CommandExit(exits.FAILED, f"error: the broker is not installed; run: {install_command('local')}")

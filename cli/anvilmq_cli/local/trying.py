@@ -64,6 +64,7 @@ class _Interrupts:
 
     @contextlib.contextmanager
     def handled(self) -> Iterator[None]:
+        """Count SIGINT, SIGTERM and SIGHUP during the block, instead of letting them end the process."""
         loop = asyncio.get_running_loop()
         for number in _SIGNALS:
             loop.add_signal_handler(number, self._count)
@@ -74,13 +75,17 @@ class _Interrupts:
                 loop.remove_signal_handler(number)
 
     def _count(self) -> None:
+        """Set `first` on the first signal, and `second` on any later one."""
         if self.first.is_set():
             self.second.set()
         self.first.set()
 
 
 async def run(cli: Cli, request: Request, flags: LocalFlags) -> int:
-    """Run the command, and return its exit code. Raises UsageError or ManifestError."""
+    """Check the input, run the chosen resource on a temporary broker, print its outcome and return the exit code.
+
+    Raises UsageError or ManifestError.
+    """
     bundle = plans.read(request.paths, cli.terminal)
     entry = selection.choose(bundle, request.name)
     plan = plans.build(bundle, steps.reachable(bundle, entry), flags)
@@ -92,7 +97,7 @@ async def run(cli: Cli, request: Request, flags: LocalFlags) -> int:
     async with in_process.broker() as broker:
         admin = broker.admin
         await applying.apply_definitions(admin, bundle, only=entry)
-        start_request = await _prepare(cli, admin, entry, request)
+        start_request = await _prepare_start_request(cli, admin, entry, request)
         plans.print_warnings(plan, [entry, *(step.resource for step in plan.steps)], cli.terminal)
         printer = StepPrinter(cli.terminal, plan)
         async with session.open_node(cli, plan, admin) as node:
@@ -101,16 +106,18 @@ async def run(cli: Cli, request: Request, flags: LocalFlags) -> int:
                     job_id = await _start(admin, start_request)
                     logs = OtherLogs(cli, admin, job_id, printer)
                     job = await _follow(cli, admin, job_id, logs, approver, interrupts)
+                # There is no job if a second signal ended the wait.
                 if job is not None:
                     await _print_steps(cli, admin, job)
                 if node is not None:
-                    await _finish_node(cli, node, keeps_workspaces=not interrupts.first.is_set())
+                    await _stop_node(cli, node, keeps_workspaces=not interrupts.first.is_set())
     if job is None or interrupts.first.is_set():
         return exits.INTERRUPTED
     return results.print_outcome(cli, job)
 
 
 def _load_app(cli: Cli, target: str | None) -> Anvil | None:
+    """Import the app that --app names, if any, after hiding the environment's broker address from it."""
     if target is None:
         return None
     settings.forget_broker()
@@ -119,16 +126,24 @@ def _load_app(cli: Cli, target: str | None) -> Anvil | None:
 
 
 def _check_workers(plan: Plan, app: Anvil | None) -> None:
-    """Refuse a step whose job would wait forever."""
+    """Raise an error if a step would wait forever, because its queue is paused or nothing can run its job.
+
+    Also refuse stubs that replace only some of the jobs of one Python handler.
+    """
     paused = {
         queue.spec.get("queueName", queue.name): queue for queue in plan.bundle.of(QUEUE) if queue.spec.get("paused")
     }
     for step in plan.steps:
-        if step.target and step.target[0] in paused:
-            raise paused[step.target[0]].error(f"spec.paused: step {step.path} would never start; remove the field")
+        if step.target is None:
+            continue
+        queue_name, _ = step.target
+        if queue_name in paused:
+            raise paused[queue_name].error(f"spec.paused: step {step.path} would never start; remove the field")
     for step in plan.worker_steps:
         assert step.target is not None
-        if not plan.stubs.covers(step) and (app is None or app.registry.find(*step.target) is None):
+        if plan.stubs.covers(step):
+            continue
+        if app is None or app.registry.find(*step.target) is None:
             cause = "add --app MODULE:APP" if app is None else "add its handler to the app"
             remedy = f"{cause}, or stub it with --stub '{step.path}=null'"
             raise step.resource.error(f"{step.field}: nothing can run the job {'/'.join(step.target)}; {remedy}")
@@ -140,24 +155,32 @@ def _check_workers(plan: Plan, app: Anvil | None) -> None:
 
 
 def _apply_parameters(cli: Cli, plan: Plan, entry: Resource, request: Request) -> None:
-    """Let --param and --params override the parameters that a FlowRun or a scheduler passes."""
+    """Merge --param and --params into the spec of a FlowRun or a scheduler, in place.
+
+    A template that is run directly gets them later, in the request that starts it.
+    """
     if request.param is None and request.params is None:
         return
     template = steps.template_of(plan.bundle, entry)
     if template is None:
         raise exits.UsageError("--param", f"JobScheduler {entry.name} runs no template; remove the option")
     if entry.kind in (FLOW_RUN, JOB_SCHEDULER):
+        # A scheduler has its parameters in spec.flow.params, and a FlowRun in spec.params.
         holder = entry.spec.get("flow", entry.spec)
         holder["params"] = holder.get("params", {}) | json.loads(_parameters_json(cli, template, request))
 
 
 def _parameters_json(cli: Cli, template: Resource, request: Request) -> str:
+    """Return --param and --params as one JSON object, using the types that the template declares."""
     declared = definitions.template(template.name, template.spec).parameters
     return template_values.as_text(cli, declared, request.param, request.params)
 
 
-async def _prepare(cli: Cli, admin: Admin, entry: Resource, request: Request) -> _StartRequest:
-    """Return the request that starts the run, after the broker has checked it."""
+async def _prepare_start_request(cli: Cli, admin: Admin, entry: Resource, request: Request) -> _StartRequest:
+    """Return the request that starts the run, without starting it.
+
+    A scheduler is stored as suspended, so that it runs only when triggered. A flow is checked with a dry run.
+    """
     if entry.kind == JOB_SCHEDULER:
         if request.at_ms is not None and request.at_ms > cli.now_ms():
             raise exits.UsageError("--at", "a scheduler can only run a past time; choose one, or run its template")
@@ -169,7 +192,7 @@ async def _prepare(cli: Cli, admin: Admin, entry: Resource, request: Request) ->
     else:
         run_request = RunFlowTemplateRequest(template=entry.name, parameters_json=_parameters_json(cli, entry, request))
         errors_named = template_values.errors_named_by_flag(request.param, request.params)
-    run_request.run_time_ms = request.at_ms or 0
+    run_request.run_time_ms = request.at_ms or 0  # 0 means now.
     run_request.dry_run = True
     with errors_named:
         await admin.run_flow_template(run_request)
@@ -188,9 +211,13 @@ async def _start(admin: Admin, start_request: _StartRequest) -> str:
 async def _follow(
     cli: Cli, admin: Admin, job_id: str, logs: LogPrinter, approver: Approver, interrupts: _Interrupts
 ) -> types_pb2.Job | None:
-    """Wait for the run, and cancel it after a signal. Return None after a second signal."""
+    """Print the run's logs and decide its approvals until it finishes, and return its root job.
+
+    The first signal cancels the run, which can still clean up. A second signal ends the wait, and returns None.
+    """
 
     async def cancel_when_interrupted() -> None:
+        """Cancel the run on the first signal, and return on the second."""
         await interrupts.first.wait()
         cli.terminal.note("cancelling the run; press Ctrl-C again to stop without its clean-up")
         with contextlib.suppress(errors.CallError):  # The run may have just finished.
@@ -212,11 +239,12 @@ async def _follow(
 async def _workers(
     cli: Cli, plan: Plan, broker: in_process.Broker, app: Anvil | None, node: Node | None, printer: StepPrinter
 ) -> AsyncIterator[None]:
-    own_app = Anvil()
-    broker.connect(own_app)
-    runner = Runner(own_app, plan.bundle, plan.stubs, cli.clock, printer, node)
+    """Run a worker for the pods, requests and stubs during the block, and another for the user's `app` if any."""
+    runner_app = Anvil()
+    broker.connect(runner_app)
+    runner = Runner(runner_app, plan.bundle, plan.stubs, cli.clock, printer, node)
     handlers = routing.runner_jobs(plan.handlers, plan.worker_steps, app)
-    async with session.serving(own_app, runner, handlers), contextlib.AsyncExitStack() as stack:
+    async with session.serving(runner_app, runner, handlers), contextlib.AsyncExitStack() as stack:
         if app is not None:
             broker.connect(app)
             worker = in_process.AppWorker(routing.with_stubs(app, runner, plan.steps, plan.stubs), prefetch=0)
@@ -226,18 +254,21 @@ async def _workers(
 
 
 async def _print_steps(cli: Cli, admin: Admin, job: types_pb2.Job) -> None:
+    """Print the final state of each step if the job is a flow."""
     if job.flow_id:
         flow = await admin.get_flow(GetFlowRequest(job_id=job.job_id, depth=100, max_children=1_000))
         for line in flow_watching.lines(flow, cli.now_ms()):
             cli.terminal.note(line)
 
 
-async def _finish_node(cli: Cli, node: Node, *, keeps_workspaces: bool) -> None:
+async def _stop_node(cli: Cli, node: Node, *, keeps_workspaces: bool) -> None:
+    """Stop the remaining pods. If `keeps_workspaces` is set, keep the unexpired workspaces and say how to see them."""
     await node.stop()
     if not keeps_workspaces:
         return
     program = "podman" if node.engine.is_podman else "docker"
-    for name in await node.workspaces.remove_finished(cli.now_ms()):
+    unexpired = await node.workspaces.remove_finished(cli.now_ms())
+    for name in unexpired:
         node.owner.kept_volumes.add(name)
         cli.terminal.error(f"kept the workspace in the volume {name}")
         cli.terminal.error(f"  to look at it: {program} run --rm -it -v {name}:/volume -w /volume/files busybox:1.37")

@@ -33,14 +33,16 @@ def to_scheduler(document: Any) -> Scheduler:
 def warnings(document: Any) -> list[str]:
     """List the likely mistakes in a valid document."""
     is_manifest = validation.is_manifest(document)
-    if "spec" in document and not is_manifest:
-        return []
+    is_protobuf_json = "spec" in document and not is_manifest
+    if is_protobuf_json:
+        return []  # The checks below understand only the manifest's field names.
     spec = validation.without_empty_fields(document.get("spec", document), _BareSpec)
     mistakes = [*pod_checks.problems("JobScheduler", spec), *pitfalls.of_scheduler(spec)]
     return [f"spec.{mistake}" if is_manifest else mistake for mistake in mistakes]
 
 
 def _build(name: str, spec: SchedulerSpec) -> Scheduler:
+    """Validate a scheduler's spec, and convert it to a protobuf message. Raises ManifestError."""
     validation.check_scheduler(spec)
     scheduler = convert.scheduler(name, spec, msgspec.json.encode)
     if spec.end_time and scheduler.spec.schedule.end_at_ms < scheduler.spec.schedule.start_at_ms:

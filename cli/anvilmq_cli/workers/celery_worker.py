@@ -78,7 +78,7 @@ def run(
     if (level := loglevel.lower()) not in _LEVELS:
         raise exits.UsageError("--loglevel", f"must be one of {', '.join(_LEVELS)}, got {loglevel!r}")
     if grace is not None:
-        times.duration_ms("--grace", grace)
+        times.duration_ms("--grace", grace)  # Only validates it, because the worker takes the text.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(exits.SUCCESS))  # PID 1 ignores a signal without a handler.
     served = values.split_list("--queues", queues) if queues else None
     excluded = values.split_list("--exclude-queues", exclude_queues) if exclude_queues else None

@@ -123,6 +123,7 @@ def http_command(
             check_header(name, value)
     except ValueError as error:
         raise exits.UsageError("--header", str(error)) from error
+    # `hold` pauses a queue after a 429. It is called only once `app`, which needs the handler, has been created below.
     handler: HttpHandler = HttpHandler(
         target,
         lambda: headers,
@@ -137,6 +138,7 @@ def http_command(
 
 
 def _read_headers(cli: Cli, texts: list[str]) -> dict[str, str]:
+    """Parse the --header values, each of which is `NAME: VALUE` or an `@FILE` with one header per line."""
     lines = []
     for text in texts:
         if not text.startswith("@"):
@@ -145,7 +147,10 @@ def _read_headers(cli: Cli, texts: list[str]) -> dict[str, str]:
         data = files.read("--header", text[1:], cli.terminal)
         from anvilmq.manifests import parsing
 
-        if problem := parsing.encoding_problem(data) or ("" if data.strip() else "is empty; add one header per line"):
+        problem = parsing.encoding_problem(data)
+        if not problem and not data.strip():
+            problem = "is empty; add one header per line"
+        if problem:
             raise exits.UsageError("--header", f"{files.display_name(text[1:])} {problem}")
         lines += filter(str.strip, data.decode("utf-8-sig").splitlines())
     parts = [line.partition(":") for line in lines]

@@ -16,7 +16,10 @@ from anvilmq_proto.v1.scheduler_service_pb2 import UpsertSchedulerRequest
 
 
 async def apply_definitions(admin: Admin, bundle: Bundle, only: Resource | None = None) -> None:
-    """Store the queues, and all the templates or those that one resource runs. Raises ManifestError."""
+    """Store all the queues and templates in the broker. Raises ManifestError.
+
+    If `only` is set, the templates are limited to the one that this resource runs and those nested in it.
+    """
     templates = bundle.of(FLOW_TEMPLATE)
     if only is not None:
         outermost = steps.template_of(bundle, only)
@@ -58,7 +61,10 @@ async def start_run(admin: Admin, run: Resource, *, run_key: str) -> str:
 
 
 def _inner_first(bundle: Bundle, templates: Sequence[Resource], ordered: dict[str, Resource]) -> list[Resource]:
-    """Order templates so that each follows those that it runs. They must not form a cycle."""
+    """Return the templates and those nested in them, each after the templates that its steps run.
+
+    `ordered` collects the result by name during the recursion, so it starts empty. The templates must not form a cycle.
+    """
     for template in templates:
         if template.name not in ordered:
             _inner_first(bundle, list(steps.nested_templates(bundle, template)), ordered)
@@ -68,18 +74,23 @@ def _inner_first(bundle: Bundle, templates: Sequence[Resource], ordered: dict[st
 
 @contextlib.contextmanager
 def blamed_on(resource: Resource) -> Iterator[None]:
-    """Turn the broker's rejection into an error that names the file, and the field as it is written there."""
+    """Turn the broker's rejection of a call in the block into a ManifestError about this resource.
+
+    The error names the resource's file, and uses the manifest's field names instead of the request's.
+    """
     try:
         yield
     except errors.Unavailable:
-        raise
+        raise  # An unreachable broker is not the resource's fault.
     except errors.CallError as error:
-        message = "; ".join(f"{field}: {_without_field(field, text)}" for field, text in error.fields.items())
-        message = (message or error.message).replace("parameters_json: ", "spec.params: ", 1)
+        problems = [f"{field}: {_without_field(field, text)}" for field, text in error.fields.items()]
+        message = "; ".join(problems) if problems else error.message
+        message = message.replace("parameters_json: ", "spec.params: ", 1)
         document = {"kind": resource.kind, "spec": resource.spec}
         raise resource.error(field_paths.translate(message, document)) from None
 
 
 def _without_field(field: str, text: str) -> str:
+    """Remove a leading "name: " from an error's text if it only repeats the end of the field's path."""
     head, _, problem = text.partition(": ")
     return problem if problem and field.endswith(head) else text

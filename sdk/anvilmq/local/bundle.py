@@ -78,17 +78,17 @@ class Bundle:
         """Return the resources of some kinds, in the order of the input."""
         return [resource for resource in self._resources.values() if resource.kind in kinds]
 
-    def template(self, name: str, user: Resource, field: str) -> Resource:
-        """Return the template that a field of another resource names. Raises ManifestError."""
+    def template(self, name: str, referrer: Resource, field: str) -> Resource:
+        """Return the FlowTemplate with this name, or raise a ManifestError that blames `field` of `referrer`."""
         template = self.find(FLOW_TEMPLATE, name)
         if template is None:
-            raise user.error(
+            raise referrer.error(
                 f"{field}: the input has no FlowTemplate named {name!r}; add its file, or correct the name"
             )
         return template
 
     def jobs(self) -> Iterator[dict[str, Any]]:
-        """Yield the fields of each job in a template or a scheduler, which the caller may change."""
+        """Yield the mapping that defines each job in the templates and schedulers. Editing it edits the resource."""
         for resource in self.of(FLOW_TEMPLATE, JOB_SCHEDULER):
             for _, job in pod_checks.jobs(resource.kind, resource.spec):
                 yield job
@@ -104,7 +104,7 @@ def load(paths: Iterable[str | Path]) -> Bundle:
 
 
 def files_in(path: Path) -> Iterator[Path]:
-    """Yield a file, or the manifests that are directly in a directory, as `kubectl apply -f` does."""
+    """Yield the path itself, or the manifests directly in it if it is a directory, as `kubectl apply -f` does."""
     if not path.is_dir():
         yield path
         return
@@ -132,25 +132,31 @@ def _kind_remedy(document: Any) -> str:
 
 
 def _is_used(document: Mapping[str, Any]) -> bool:
+    """Return whether a local run reads a document: a Secret, a ConfigMap or any AnvilMQ resource but a Broker."""
     kind = document["kind"]
     group = str(document.get("apiVersion", "")).partition("/")[0]
     if kind in (SECRET, CONFIG_MAP):
         return True
     if group == resources.GROUP:
         return bool(kind != resources.BROKER)
-    # Other projects also have kinds with these names, but a missing group is a mistake.
+    # A group with a dot belongs to another project that has a kind of the same name. Without one, the apiVersion is
+    # probably a mistake, so the document is kept for `_check_header` to reject.
     return kind in _OWN_KINDS and "." not in group
 
 
 def _read(document: Mapping[str, Any], source: str) -> Resource:
+    """Validate a document from the file `source`, and return it as a Resource. Raises ManifestError."""
     kind = document["kind"]
     metadata = document.get("metadata")
     if not isinstance(metadata, dict):
         metadata = {}
-    name = metadata.get("name") or str(metadata.get("generateName") or "").rstrip("-")
+    name = metadata.get("name")
+    if not name:
+        name = str(metadata.get("generateName") or "").rstrip("-")
     if not isinstance(name, str) or not name:
         raise ManifestError(f"{source}: {kind}: metadata.name: is required and must be a string")
-    resource = Resource(kind, name, source, {}, str(metadata.get("namespace") or ""))
+    # The spec is filled in last. Until then, the resource only serves to name itself in errors.
+    resource = Resource(kind, name, source, spec={}, namespace=str(metadata.get("namespace") or ""))
     try:
         _check_header(document, name)
         spec = _data(document) if kind in (SECRET, CONFIG_MAP) else _spec(document, name)
@@ -162,6 +168,7 @@ def _read(document: Mapping[str, Any], source: str) -> Resource:
 
 
 def _check_header(document: Mapping[str, Any], name: str) -> None:
+    """Raise ManifestError if a document's kind, apiVersion or name is invalid, or a top-level field is unknown."""
     kind = document["kind"]
     is_core = kind in (SECRET, CONFIG_MAP)
     if not is_core and kind not in _OWN_KINDS:
@@ -173,13 +180,15 @@ def _check_header(document: Mapping[str, Any], name: str) -> None:
     if not _NAME.fullmatch(name) or len(name) > max_length:
         raise ManifestError(f"metadata.name: must have up to {max_length} lower-case letters, digits, dashes and dots")
     if kind == SECRET and not all(str(field).isalpha() for field in document):
-        # Such a field is probably a misplaced value, so the error must not name it.
+        # Valid top-level fields have only letters. Any other may be a misplaced secret, so the error must not name it.
         raise ManifestError("has an unknown field; indent its values under stringData")
     contents = {SECRET: ("data", "stringData", "type", "immutable"), CONFIG_MAP: ("data", "binaryData", "immutable")}
-    validation.reject_unknown(document, ("apiVersion", "kind", "metadata", *contents.get(kind, ("spec", "status"))))
+    content_fields = contents.get(kind, ("spec", "status"))
+    validation.reject_unknown(document, ("apiVersion", "kind", "metadata", *content_fields))
 
 
 def _spec(document: Mapping[str, Any], name: str) -> dict[str, Any]:
+    """Validate and return the spec of an AnvilMQ resource. Raises an error for the first problem."""
     kind = document["kind"]
     spec: dict[str, Any] = schema.check(document.get("spec") or {}, kind, "spec")
     try:
@@ -193,6 +202,7 @@ def _spec(document: Mapping[str, Any], name: str) -> dict[str, Any]:
             _check_request(job.get("http"), f"{field}.http")
     except ManifestError as error:
         raise ManifestError(f"spec.{error}") from None
+    # The conversion to protobuf runs only for the errors that it raises.
     if kind == FLOW_TEMPLATE:
         definitions.template(name, spec)
     elif kind == JOB_SCHEDULER:
@@ -201,6 +211,7 @@ def _spec(document: Mapping[str, Any], name: str) -> dict[str, Any]:
 
 
 def _check_request(request: Mapping[str, Any] | None, path: str) -> None:
+    """Raise ManifestError unless a job's `http` block, if it has one, has either a valid url or a urlFrom."""
     if request is None:
         return
     if ("url" in request) == ("urlFrom" in request):
@@ -214,7 +225,12 @@ def _check_request(request: Mapping[str, Any] | None, path: str) -> None:
 
 def _data(document: Mapping[str, Any]) -> dict[str, bytes]:
     """Decode the values of a Secret or a ConfigMap. No error shows a value."""
-    encoded_field, text_field = ("data", "stringData") if document["kind"] == SECRET else ("binaryData", "data")
+    if document["kind"] == SECRET:
+        encoded_field = "data"
+        text_field = "stringData"
+    else:
+        encoded_field = "binaryData"
+        text_field = "data"
     values = {}
     for field in (encoded_field, text_field):
         entries = document.get(field) or {}
@@ -237,6 +253,7 @@ def _data(document: Mapping[str, Any]) -> dict[str, bytes]:
 
 
 def _from_base64(data: bytes, path: str, text_field: str) -> bytes:
+    """Decode the field at `path`, ignoring line breaks. The error suggests `text_field`, which takes plain text."""
     try:
         return base64.b64decode(re.sub(rb"[\r\n]", b"", data), validate=True)
     except binascii.Error:

@@ -40,7 +40,10 @@ def headers(request: Http, bundle: Bundle) -> dict[str, str]:
 
 
 def describe(request: Http, job: Job, payload: bytes, bundle: Bundle) -> StubRequest:
-    """Return the request that a stubbed step would have sent. It omits the values of missing Secrets."""
+    """Return the request that a stubbed step would have sent.
+
+    A stub needs no Secrets, so the manifest's own URL or headers are used if a Secret is missing or invalid.
+    """
     url = request.url
     own_headers = request.headers
     with contextlib.suppress(kubelet.Unresolved):

@@ -20,8 +20,9 @@ class Broker:
 
     def __init__(self, transport: Loopback) -> None:
         self.admin = Admin(transport)
+        # The address is a placeholder, because every call goes through the in-memory transport.
         self.client = Client(settings.Settings(address="local:1"), InlineIo(SystemClock()), lambda: transport)
-        # An application that closes its app must not then reach a real broker.
+        # Keep this client when the user's code closes its app, which could otherwise reconnect to a real broker.
         self.client.outlives_app = True
 
     def connect(self, app: Anvil) -> None:
@@ -33,7 +34,7 @@ class AppWorker(Worker):
     """Ignores process isolation and outboxes, which could not reach a broker in this process."""
 
     def _start_relays(self) -> None:
-        pass
+        """Start no outbox relays."""
 
     def _create_processes(self, count: int) -> None:
         return None

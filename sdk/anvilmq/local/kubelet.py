@@ -45,7 +45,11 @@ def variable_names(text: str) -> list[str]:
 
 
 def variables(pod: Fields, container: Fields, bundle: Bundle, *, is_stubbed: bool = False) -> dict[str, str]:
-    """Return a container's variables. A stubbed one omits those that cannot be resolved. Raises Unresolved."""
+    """Return a container's environment variables.
+
+    An entry that cannot be resolved, such as one from a missing Secret, raises Unresolved. If `is_stubbed` is set, it
+    is skipped instead.
+    """
     values: dict[str, str] = {}
     for item in (*container.get("envFrom", ()), *container.get("env", ())):
         try:
@@ -59,10 +63,18 @@ def variables(pod: Fields, container: Fields, bundle: Bundle, *, is_stubbed: boo
 def _variables_from(
     item: Fields, earlier: Mapping[str, str], pod: Fields, container: Fields, bundle: Bundle
 ) -> dict[str, str]:
-    """Return the variables that one entry of `env` or `envFrom` defines."""
-    if "name" not in item:
-        kind, field = (SECRET, "secretRef") if "secretRef" in item else (CONFIG_MAP, "configMapRef")
-        source = item.get(field, {})
+    """Return the variables that one entry of `env` or `envFrom` defines.
+
+    A literal value can refer to the `earlier` variables as `$(NAME)`.
+    """
+    is_env_from = "name" not in item
+    if is_env_from:
+        if "secretRef" in item:
+            kind = SECRET
+            source = item["secretRef"]
+        else:
+            kind = CONFIG_MAP
+            source = item.get("configMapRef", {})
         entries = data_of(bundle, kind, source.get("name", ""), is_optional=source.get("optional", False))
         return {item.get("prefix", "") + key: _as_text(value, key) for key, value in entries.items()}
     name = item["name"]
@@ -78,15 +90,20 @@ def _variables_from(
 
 
 def files(volume: Fields, pod: Fields, bundle: Bundle) -> dict[str, File] | None:
-    """Return the files of a volume by their paths, or None if it is of a kind that pods write. Raises Unresolved."""
+    """Return the files of a Secret, ConfigMap or downward API volume by their paths. Raises Unresolved.
+
+    Return None for any other type of volume, such as an emptyDir.
+    """
     if "downwardAPI" in volume:
         return _downward_files(volume["downwardAPI"], pod)
     if "secret" in volume:
         source = volume["secret"]
-        kind, name = SECRET, source.get("secretName", "")
+        kind = SECRET
+        name = source.get("secretName", "")
     elif "configMap" in volume:
         source = volume["configMap"]
-        kind, name = CONFIG_MAP, source.get("name", "")
+        kind = CONFIG_MAP
+        name = source.get("name", "")
     else:
         return None
     is_optional = source.get("optional", False)
@@ -112,6 +129,7 @@ def data_of(bundle: Bundle, kind: str, name: str, *, is_optional: bool = False) 
 
 
 def _entry(bundle: Bundle, kind: str, name: str, key: str, is_optional: bool) -> bytes | None:
+    """Return one value of a Secret or a ConfigMap. If it is missing, raise Unresolved unless it is optional."""
     value = data_of(bundle, kind, name, is_optional=is_optional).get(key)
     if value is None and not is_optional:
         raise Unresolved(f"{kind} {name} has no key {key!r}; add it, or stub the step")
@@ -119,6 +137,7 @@ def _entry(bundle: Bundle, kind: str, name: str, key: str, is_optional: bool) ->
 
 
 def _as_text(value: bytes, name: str) -> str:
+    """Decode the value of the variable `name`. Raises Unresolved if it has a NUL byte or is not UTF-8."""
     try:
         if b"\0" not in value:
             return value.decode()
@@ -128,8 +147,10 @@ def _as_text(value: bytes, name: str) -> str:
 
 
 def _downward_files(source: Fields, pod: Fields) -> dict[str, File]:
+    """Return the files of a downward API volume by their paths."""
     selected = {}
     for item in source.get("items", ()):
+        # Only a resourceFieldRef names a container. Other items read the pod, and need none.
         name = item.get("resourceFieldRef", {}).get("containerName")
         container = next((one for _, one in pod_checks.containers(pod) if one["name"] == name), {})
         mode = item.get("mode", source.get("defaultMode", _DEFAULT_MODE))
@@ -138,12 +159,14 @@ def _downward_files(source: Fields, pod: Fields) -> dict[str, File]:
 
 
 def _downward_value(source: Fields, pod: Fields, container: Fields) -> str:
+    """Return the value that a fieldRef or a resourceFieldRef of the downward API selects. Raises Unresolved."""
     if "resourceFieldRef" in source:
         return _resource_value(source["resourceFieldRef"], pod, container)
     path = source.get("fieldRef", {}).get("fieldPath", "")
     metadata = pod.get("metadata", {})
-    if match := _MAP_ENTRY.fullmatch(path):
-        return str(metadata.get(match[1], {}).get(match[2], ""))
+    if match := _MAP_ENTRY.fullmatch(path):  # Such as metadata.labels['app'].
+        labels_or_annotations = metadata.get(match[1], {})
+        return str(labels_or_annotations.get(match[2], ""))
     field = path.removeprefix("metadata.")
     if path in ("metadata.labels", "metadata.annotations"):
         return "\n".join(f"{key}={_quoted(value)}" for key, value in sorted(metadata.get(field, {}).items()))
@@ -164,12 +187,17 @@ def _quoted(value: str) -> str:
 
 
 def _resource_value(reference: Fields, pod: Fields, container: Fields) -> str:
+    """Return the limit or request that a resourceFieldRef such as `limits.memory` selects, in units of its divisor.
+
+    It reads the container that the reference names, or else `container`. Raises Unresolved for an unset limit.
+    """
     name = reference.get("containerName")
     container = next((one for _, one in pod_checks.containers(pod) if one["name"] == name), container)
     resources = container.get("resources", {})
     bound, _, resource = reference.get("resource", "").partition(".")
     quantity = resources.get("limits", {}).get(resource)
     if bound == "requests":
+        # As in Kubernetes, an unset request defaults to the limit, or to 0 without one.
         quantity = resources.get("requests", {}).get(resource, quantity or 0)
     if quantity is None:
         raise Unresolved(f"resourceFieldRef reads {bound}.{resource}, which is not set; set it, or stub the step")

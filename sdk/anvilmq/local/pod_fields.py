@@ -62,6 +62,13 @@ def unapplied(pod: Mapping[str, Any]) -> Iterator[Unapplied]:
 
 
 def _walk(value: Any, kind: str, path: str) -> Iterator[Unapplied]:
+    """Yield the ignored and the refused fields at any depth inside a value.
+
+    Args:
+        kind: The value's key in APPLIED and IGNORED, such as `spec.volumes[]`. Both tables list field names
+            separated by spaces.
+        path: The value's location for messages, such as `spec.volumes[cache]`.
+    """
     if kind in _CONTAINERS:
         kind = "container"
     if isinstance(value, list):
@@ -70,7 +77,8 @@ def _walk(value: Any, kind: str, path: str) -> Iterator[Unapplied]:
                 yield from _walk(item, f"{kind}[]", f"{path}[{item.get('name', index)}]")
     elif isinstance(value, dict):
         for field, item in value.items():
-            if kind not in APPLIED or field in APPLIED[kind].split():
+            is_applied_whole = kind not in APPLIED
+            if is_applied_whole or field in APPLIED[kind].split():
                 yield from _walk(item, f"{kind}.{field}", f"{path}.{field}")
             elif field in IGNORED.get(kind, "").split():
                 name = f"limits.{field}" if kind.endswith("limits") else field
@@ -80,9 +88,10 @@ def _walk(value: Any, kind: str, path: str) -> Iterator[Unapplied]:
 
 
 def _asks_for_nothing(kind: str, field: str, value: Any) -> bool:
-    # An empty source still selects a type of volume, and only hostUsers is true by default.
+    """Return whether an unsupported field has a value that has no effect, such as `privileged: false`."""
     if kind == "spec.volumes[]":
-        return False
+        return False  # Even an empty source, such as `nfs: {}`, selects a type of volume.
     if field == "hostUsers":
-        return value is True
+        return value is True  # Unlike the other flags, it is true by default.
+    # The types are compared because 0 == False.
     return any(type(value) is type(harmless) and value == harmless for harmless in _HARMLESS)

@@ -28,6 +28,7 @@ class ContainerLog:
         self.last_line: bytes | None = None
         self._writer = writer
         self._prefix = prefix.encode()
+        # The last line can be the result, and the extra byte shows whether it is too long for one.
         self._splitter = output.LineSplitter(MAX_RESULT_BYTES + 1)
         self._lengths: deque[int] = deque(maxlen=results.TAIL_LINES)
         self._tail: deque[bytes] = deque(maxlen=_FALLBACK_LINES)
@@ -43,7 +44,10 @@ class ContainerLog:
 
     @property
     def longest_earlier(self) -> int:
-        """The length of the longest line among those shortly before the last one."""
+        """The length of the longest recent line, excluding the last one.
+
+        A long line suggests that a container runtime could have split the last line, which may hold the result.
+        """
         return max(list(self._lengths)[:-1], default=0)
 
     @property
@@ -52,6 +56,7 @@ class ContainerLog:
         return b"".join(line + b"\n" for line in self._tail)[-_FALLBACK_BYTES:]
 
     def _add(self, lines: list[bytes]) -> None:
+        """Write complete lines to the job's log, and remember the latest for the result and the termination message."""
         if not lines:
             return
         self.last_line = lines[-1]
@@ -70,23 +75,32 @@ class PodOutput:
         self._writer = output.LogWriter(job)
         self._statuses: list[dict[str, Any]] = []
         containers = [*pod["spec"].get("initContainers", ()), *pod["spec"]["containers"]]
-        self.logs = {
-            container["name"]: ContainerLog(self._writer, f"[{container['name']}] " if containers[1:] else "")
-            for container in containers
-        }
+        self.logs: dict[str, ContainerLog] = {}
+        for container in containers:
+            name = container["name"]
+            line_prefix = f"[{name}] " if len(containers) > 1 else ""
+            self.logs[name] = ContainerLog(self._writer, line_prefix)
 
     def terminated(self, container: str, exit_code: int, message: bytes, reason: str = "") -> None:
         """Record the end of a container. Its message is cut as the kubelet cuts it."""
-        message = message[-MAX_MESSAGE_BYTES:][: pod_status.message_limit(self.pod)]
+        # The kubelet reads the end of the file, and then truncates that to the container's share of the pod's limit.
+        message = message[-MAX_MESSAGE_BYTES:]
+        message = message[: pod_status.message_limit(self.pod)]
+        if not reason:
+            reason = "Error" if exit_code else "Completed"
         ended = {
             "exitCode": exit_code,
-            "reason": reason or ("Error" if exit_code else "Completed"),
+            "reason": reason,
             "message": message.decode(errors="replace"),
         }
         self._statuses.append({"name": container, "state": {"terminated": ended}})
 
     def result(self, handler: Handler) -> object:
-        """Return the result of a pod that has ended. Raises HandlerFailed if it has failed."""
+        """Return the result of a pod that has ended. Raises HandlerFailed if a container failed.
+
+        The step's resultFrom setting selects the main container's termination message or the last line of its log. If
+        that is unusable, the job still succeeds, and its result is marked as unavailable.
+        """
         has_failed = any(status["state"]["terminated"]["exitCode"] for status in self._statuses)
         status = {"phase": "Failed" if has_failed else "Succeeded", "containerStatuses": self._statuses}
         pod = {**self.pod, "status": status}
@@ -107,32 +121,38 @@ class PodOutput:
             return output.unavailable(self._job, str(error))
 
     def simulate_success(self, result: object) -> None:
-        """Write a stub's result where the pod's first container would write it. Raises TypeError if it cannot."""
+        """Record that the main container wrote a stub's result in the step's resultFrom format, and exited with 0.
+
+        Raises TypeError if the result does not fit that format.
+        """
         container = pod_status.main_containers(self.pod)[0]
         source = self.pod["metadata"]["labels"].get(RESULT_FROM)
         message = b""
         if source == "Fields":
             message = _as_fields({} if result is None else result)
         elif source == "LastLineText":
-            if not isinstance(result, str | None) or "\n" in (result or ""):
+            text = "" if result is None else result
+            if not isinstance(text, str) or "\n" in text:
                 raise TypeError("the step has resultFrom: LastLineText, so its result must be one line of text")
-            self.logs[container].feed(f"{result or ''}\n".encode())
+            self.logs[container].feed(f"{text}\n".encode())
         elif source == "LastLine":
             self.logs[container].feed(msgspec.json.encode(result) + b"\n")
         elif result is not None:
             message = msgspec.json.encode(result)
         self.logs[container].finish()
-        self.terminated(container, 0, message)
+        self.terminated(container, exit_code=0, message=message)
 
     def simulate_failure(self, error: str, exit_code: int) -> None:
-        """Let the pod's first container print an error and exit."""
+        """Record that the main container printed an error and exited with this code."""
         container = pod_status.main_containers(self.pod)[0]
         self.logs[container].feed(error.encode())
         self.logs[container].finish()
-        self.terminated(container, exit_code, b"")
+        self.terminated(container, exit_code, message=b"")
 
 
 def _as_fields(result: object) -> bytes:
+    """Encode an object for `resultFrom: Fields`, as lines of `name=text` for printable strings or `name:=JSON`."""
+    # The round trip turns a dataclass or a struct into a dict.
     fields = msgspec.json.decode(msgspec.json.encode(result))
     if not isinstance(fields, dict):
         raise TypeError('the step has resultFrom: Fields, so its result must be an object, such as {"rows": 3}')

@@ -17,19 +17,24 @@ Fields = Mapping[str, Any]
 
 
 def check_renders(defined: DefinedHandler) -> None:
-    """Raise ManifestError if the operator would refuse a pod for its references."""
+    """Render a handler's pod with sample values, and raise ManifestError if that fails, as for a bad reference."""
     try:
         if defined.handler.pod is not None:
-            attempt.sample_pod(Pool("", MANAGED_POOL, ""), defined.handler)
+            # The rendered pod is discarded, so its pool needs no real namespace or UID.
+            attempt.sample_pod(Pool(namespace="", name=MANAGED_POOL, uid=""), defined.handler)
     except Malformed as error:
         raise defined.resource.error(f"{defined.field}.pod: {error}") from None
 
 
 def check_runs(defined: DefinedHandler, bundle: Bundle, host_volumes: Collection[str]) -> None:
-    """Raise ManifestError if a handler that has no stub cannot run."""
+    """Raise ManifestError for the first reason why a handler's request or pod cannot really run on this machine.
+
+    `host_volumes` names the volumes for which the user has supplied a directory.
+    """
     handler = defined.handler
     if handler.http is not None:
         try:
+            # These calls only check that the Secrets exist and are valid.
             http_steps.secret_url(handler.http, bundle)
             http_steps.headers(handler.http, bundle)
         except kubelet.Unresolved as error:
@@ -56,12 +61,13 @@ def pod_problems(pod: Fields, bundle: Bundle, host_volumes: Collection[str]) -> 
             yield f"{path}: needs a directory on this machine; add --volume {volume['name']}=DIR, or stub the step"
         try:
             if not _has_reference(volume):
-                kubelet.files(volume, pod, bundle)
+                kubelet.files(volume, pod, bundle)  # Only checks that the contents can be resolved.
         except kubelet.Unresolved as error:
             yield f"{path}: {error}"
 
 
 def _container_problems(path: str, container: Fields, pod: Fields, bundle: Bundle) -> Iterator[str]:
+    """Yield the unsupported settings of the container at `path`, and the variables that cannot be resolved."""
     is_sidecar = path.startswith("spec.initContainers") and container.get("restartPolicy") == "Always"
     if not is_sidecar:
         if container.get("restartPolicy", "Never") != "Never":
@@ -72,13 +78,15 @@ def _container_problems(path: str, container: Fields, pod: Fields, bundle: Bundl
         for index, item in enumerate(container.get(field, ())):
             try:
                 if not _has_reference(item):
-                    kubelet.variables(pod, {**container, "envFrom": [], "env": [], field: [item]}, bundle)
+                    # Resolve each entry alone, so that the problem can name it.
+                    with_only_this_item = {**container, "envFrom": [], "env": [], field: [item]}
+                    kubelet.variables(pod, with_only_this_item, bundle)
             except kubelet.Unresolved as error:
                 yield f"{path}.{field}[{item.get('name', index)}]: {error}"
 
 
 def _has_reference(value: Fields) -> bool:
-    """Return whether a name or a key is chosen at run time, so that it cannot be checked yet."""
+    """Return whether any string in a value has a `$(...)` reference, which cannot be checked before run time."""
     return any("$(" in text for _, text in strings.with_fields(value))
 
 

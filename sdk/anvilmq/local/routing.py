@@ -21,7 +21,10 @@ CONCURRENCY: Final = 100
 
 
 def define_handlers(app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedHandler | None]) -> None:
-    """Let the runner's own app run these jobs. A job without a handler needs a stub."""
+    """Register a handler on `app` for each queue and job name, which passes its jobs to the runner.
+
+    A value of None means that the manifests define no pod or request for the job, so it needs a stub.
+    """
     for (queue, name), defined in handlers.items():
         options: dict[str, Any] = {}
         if defined is not None:
@@ -32,7 +35,7 @@ def define_handlers(app: Anvil, runner: Runner, handlers: Mapping[Target, Define
 
 
 def pools(app: Anvil, concurrency: int) -> list[Pool]:
-    """Return pools that serve all the queues of the runner's app."""
+    """Return worker pools that together serve all the app's queues, with at most MAX_QUEUES in each."""
     queues = tuple(dict.fromkeys(job.queue for job in app.registry))
     return [Pool(queues[first : first + MAX_QUEUES], concurrency) for first in range(0, len(queues), MAX_QUEUES)]
 
@@ -40,20 +43,28 @@ def pools(app: Anvil, concurrency: int) -> list[Pool]:
 def runner_jobs(
     handlers: Mapping[Target, DefinedHandler], worker_steps: Sequence[Step], app: Anvil | None
 ) -> dict[Target, DefinedHandler | None]:
-    """Return the jobs that the runner's app takes: its handlers, and the steps in queues that the user's app lacks."""
+    """Return the jobs that the local runner takes instead of the user's `app`, by queue and name.
+
+    These are all the pod and HTTP `handlers`, and the `worker_steps` whose queue the app does not serve. The latter map
+    to None, because only a stub can run them.
+    """
     served = set() if app is None else {job.queue for job in app.registry}
     jobs: dict[Target, DefinedHandler | None] = dict(handlers)
     for step in worker_steps:
-        if step.target is not None and step.target[0] not in served:
+        if step.target is None:
+            continue
+        queue, _ = step.target
+        if queue not in served:
             jobs[step.target] = None
     return jobs
 
 
 def check_shared_handlers(app: Anvil, steps: Sequence[Step], stubs: Stubs) -> None:
     """Raise ValueError if only some of the jobs of one Python handler have a stub."""
-    touched = {step.target for step in steps if step.target and stubs.touches(step)}
+    # `touches` means that at least one of a step's jobs can have a stub, and `covers` that all of them have one.
+    stubbed_targets = {step.target for step in steps if step.target and stubs.touches(step)}
     for step in steps:
-        if step.target in touched and app.registry.find(*step.target) and not stubs.covers(step):
+        if step.target in stubbed_targets and app.registry.find(*step.target) and not stubs.covers(step):
             handler = "/".join(step.target)
             raise ValueError(f"a stub replaces the handler {handler} for all its jobs; also stub step {step.path}")
 
@@ -69,6 +80,8 @@ def with_stubs(app: Anvil, runner: Runner, steps: Sequence[Step], stubs: Stubs) 
 
 
 class _StubbedRegistry(Registry):
+    """Delegates to the registry of the user's app, except that `find` gives some steps to the runner's stubs."""
+
     def __init__(self, app: Anvil, runner: Runner, steps: Sequence[Step], stubs: Stubs) -> None:
         super().__init__()
         self._app = app
@@ -86,14 +99,20 @@ class _StubbedRegistry(Registry):
         return self._app.registry.get(queue, name)
 
     def find(self, queue: str, name: str) -> JobDef[Any, Any] | None:
+        """Return the app's own definition, unless the job is a step that is stubbed or that the app cannot handle."""
         own = self._app.registry.find(queue, name)
         steps = [step for step in self._steps if step.target == (queue, name)]
-        if not steps or (own is not None and not any(map(self._stubs.touches, steps))):
+        if not steps:
             return own
-        return JobDef(self._app, queue, name, {}, _handler(self._runner, None), ())
+        if own is not None and not any(self._stubs.touches(step) for step in steps):
+            return own
+        run_stub = _handler(self._runner, defined=None)
+        return JobDef(self._app, queue, name, defaults={}, fn=run_stub, no_retry_on=())
 
 
 def _handler(runner: Runner, defined: DefinedHandler | None) -> catch_all.Handler:
+    """Return a job handler that has the runner run the `defined` pod or request, or a stub if that is None."""
+
     async def run(job: Job, payload: bytes) -> object:
         return await runner.run(defined, job, payload)
 

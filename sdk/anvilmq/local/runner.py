@@ -63,7 +63,7 @@ class Listener:
         """Handle a line of a job's log."""
 
     def rendered(self, step: str, pod: Mapping[str, Any]) -> None:
-        """Handle a pod that is about to run."""
+        """Handle a step's rendered pod manifest, just before the pod runs."""
 
     def failed(self, step: str, job: Job, error: HandlerFailed) -> None:
         """Handle the failure of an attempt."""
@@ -123,22 +123,26 @@ class Runner:
         self._is_isolated = is_isolated
 
     async def run(self, defined: DefinedHandler | None, job: Job, payload: bytes) -> object:
-        """Return the result of a job. One that has no handler in the manifests needs a stub. Raises HandlerFailed."""
+        """Run one attempt of a job, and return its result. A failure is reported to the listener and then raised.
+
+        `defined` is the job's pod or HTTP handler. If it is None, the manifests have neither, and a stub must run the
+        job. Raises HandlerFailed.
+        """
         self._listener.started(job)
         nodes: Lineage = ()
         if job.flow_id:
-            nodes = await lineage.fetch(self._app, _read, job.flow_id, job.id)
+            nodes = await lineage.fetch(self._app, _read_uncached, job.flow_id, job.id)
         path, path_without_items = _paths(job, nodes)
         job = _EchoingJob(job, functools.partial(self._listener.logged, path))
         attempt = _Attempt(job, payload, path, nodes, self._stubs.find(path, path_without_items, job.name))
         try:
             if defined is None:
-                return await self._run_stub(attempt, self._require_stub(attempt), _call(attempt))
+                return await self._run_stub(attempt, self._require_stub(attempt), _describe_call(attempt))
             if defined.handler.http is not None:
                 return await self._send(attempt, defined.handler.http)
             return await self._run_pod(attempt, defined)
         except kubelet.Unresolved as error:
-            failure = self._stop(RuntimeError(f"step {path} cannot run: {error}"))
+            failure = self._report_mistake(RuntimeError(f"step {path} cannot run: {error}"))
         except HandlerFailed as error:
             failure = error
         except asyncio.CancelledError:
@@ -147,19 +151,27 @@ class Runner:
         self._listener.failed(path, job, failure)
         raise failure
 
-    def _stop(self, error: Exception) -> HandlerFailed:
-        """Report a mistake, and return an error that fails the run even if the step is optional."""
+    def _report_mistake(self, error: Exception) -> HandlerFailed:
+        """Tell the listener of a mistake in the stubs or the input, and return the error for the caller to raise.
+
+        That error is permanent, and fails the run even if the step is optional.
+        """
         self._listener.cannot_run(error)
         return HandlerRemoved(str(error), permanent=True)
 
     def _require_stub(self, attempt: _Attempt) -> Stub:
+        """Return the attempt's stub, or fail the whole run if it has none."""
         if attempt.stub is None:
             remedy = f"call env.stub({attempt.path!r}) before it starts" if self._is_isolated else "add one with --stub"
-            raise self._stop(RuntimeError(f"step {attempt.path} has no stub; {remedy}"))
+            raise self._report_mistake(RuntimeError(f"step {attempt.path} has no stub; {remedy}"))
         return attempt.stub
 
     async def _call_stub(self, stub: Stub, call: StubCall, timeout_s: int | None = None) -> object:
-        """Return a stub's result after its duration. Raises StubFailed or TimeoutError."""
+        """Record a call, wait for the stub's simulated duration, and return its result.
+
+        Raises StubFailed, or TimeoutError if the duration exceeds the timeout. A failed assertion in the stub's
+        function fails the whole run.
+        """
         stub.calls.append(call)
         if timeout_s is not None and stub.duration_s > timeout_s:
             await self._clock.sleep(timeout_s)
@@ -168,18 +180,23 @@ class Runner:
         try:
             return await stub._run(call)  # noqa: SLF001 - users only read a stub
         except AssertionError as error:
-            raise self._stop(error) from None
+            raise self._report_mistake(error) from None
 
     async def _run_stub(self, attempt: _Attempt, stub: Stub, call: StubCall) -> object:
+        """Return a stub's result, and turn its failure into an ordinary failed attempt."""
         try:
             return await self._call_stub(stub, call)
         except StubFailed as error:
             raise HandlerFailed(f"the stub of step {attempt.path} failed: {error}") from None
 
     async def _send(self, attempt: _Attempt, request: Http) -> object:
+        """Send an HTTP step's request and return its result, or let its stub answer. In a test, a stub is required."""
         if attempt.stub is not None or self._is_isolated:
             described = http_steps.describe(request, attempt.job, attempt.payload, self._bundle)
-            result = await self._run_stub(attempt, self._require_stub(attempt), _call(attempt, request=described))
+            result = await self._run_stub(
+                attempt, self._require_stub(attempt), _describe_call(attempt, request=described)
+            )
+            # Treat the stub's result as a response body, so that the same limits and decoding apply.
             body = ResultBuffer()
             body.feed(b"" if result is None else msgspec.json.encode(result))
             return body.result(attempt.job)
@@ -187,8 +204,9 @@ class Runner:
 
         secret_url = http_steps.secret_url(request, self._bundle)
         headers = http_steps.headers(request, self._bundle)
+        # HttpHandler keeps a URL out of its error messages if it is given as a function.
         sender = HttpHandler(
-            request.url if secret_url is None else lambda: secret_url,
+            request.url if secret_url is None else (lambda: secret_url),
             lambda: headers,
             hold=lambda name, duration: self._app.queue(name).rate_limit_for(duration),
             method=request.method,
@@ -199,6 +217,10 @@ class Runner:
             return await sender.run(attempt.job, attempt.payload)
 
     async def _run_pod(self, attempt: _Attempt, defined: DefinedHandler) -> object:
+        """Render the attempt's pod, run it in containers or simulate it with a stub, and return its result.
+
+        The handler's deadline spans all attempts. A failure becomes permanent if no retry could start before it.
+        """
         job = attempt.job
         notes = Notes(job)
         request = GetJobRequest(job_id=job.id, view=types_pb2.JOB_VIEW_FULL)
@@ -217,7 +239,7 @@ class Runner:
                 else:
                     await self._containers.run(output, volume, timeout_s)
             except TimeoutError:
-                raise pod_ran_out_of_time("") from None
+                raise pod_ran_out_of_time(cause="") from None
             return output.result(defined.handler)
         except HandlerFailed as error:
             if not deadline.can_prevent_retry(error):
@@ -225,10 +247,12 @@ class Runner:
             raise deadline.final_error(error, stored.policy.backoff) from None
 
     async def _attach_workspace(self, attempt: _Attempt, handler: Handler, pod: dict[str, Any]) -> Workspace | None:
+        """Add the run's workspace to the pod's spec in place and return it, or return None if the handler uses none."""
         if handler.workspace is None:
             return None
         if not attempt.job.flow_id:
             raise HandlerFailed("a pod with a workspace runs only in a flow; run its template", permanent=True)
+        # The scope is the run that owns the volume: the whole flow, or a nested run with a private workspace.
         scope = await workspace_scope.find(self._find_template, self._app, handler, attempt.nodes)
         settings = scope.sized.workspace
         try:
@@ -239,35 +263,43 @@ class Runner:
         return Workspace(attempt.job.flow_id, scope.id, settings.keep_failed_seconds)
 
     async def _find_template(self, name: str) -> dict[str, Any] | None:
+        """Return a FlowTemplate from the manifests in the shape of a Kubernetes object, or None if it is missing."""
         template = self._bundle.find(FLOW_TEMPLATE, name)
         return None if template is None else {"metadata": {"name": name}, "spec": template.spec}
 
     async def _simulate_pod(self, attempt: _Attempt, output: PodOutput, timeout_s: int | None) -> None:
+        """Call the step's stub with the main container's variables and command, and record its outcome in `output`."""
         stub = self._require_stub(attempt)
         container = output.pod["spec"]["containers"][0]
         variables = kubelet.variables(output.pod, container, self._bundle, is_stubbed=True)
         words = [*container.get("command", ()), *container.get("args", ())]
         command = [kubelet.expand(word, variables) for word in words]
-        call = _call(attempt, env=variables, command=command, pod=output.pod)
+        call = _describe_call(attempt, env=variables, command=command, pod=output.pod)
         try:
             output.simulate_success(await self._call_stub(stub, call, timeout_s))
         except StubFailed as error:
             output.simulate_failure(str(error), stub.exit_code)
         except TypeError as error:
-            raise self._stop(TypeError(f"the stub of step {attempt.path} has an unusable result: {error}")) from None
+            raise self._report_mistake(
+                TypeError(f"the stub of step {attempt.path} has an unusable result: {error}")
+            ) from None
 
 
-async def _read(
+async def _read_uncached(
     key: Hashable,  # noqa: ARG001 - local attempts do not share their reads
     call: Callable[[], Awaitable[GetFlowResponse]],
     *,
     since: float | None,  # noqa: ARG001
 ) -> GetFlowResponse:
+    """Make the call directly. `lineage.fetch` also passes `key` and `since`, which only a caching reader needs."""
     return await call()
 
 
 def _paths(job: Job, nodes: Lineage) -> tuple[str, str]:
-    """Return the path of a job's step, with and without the indexes of items."""
+    """Return the path of a job's step with and without loop indexes, such as `load.3.parse` and `load.parse`.
+
+    `nodes` leads from the flow's root down to the job. A root, or a job outside a flow, has its name as both paths.
+    """
     keys = []
     names = []
     for parent, node in itertools.pairwise(nodes):
@@ -277,7 +309,9 @@ def _paths(job: Job, nodes: Lineage) -> tuple[str, str]:
     return ".".join(keys) or job.name, ".".join(names) or job.name
 
 
-def _call(attempt: _Attempt, **fields: Any) -> StubCall:
+def _describe_call(attempt: _Attempt, **fields: Any) -> StubCall:
+    """Return the StubCall for an attempt. Its data is the payload decoded from JSON, or else the raw bytes."""
+    # Drop the reserved member that carries the values of the pod's references, which is not the user's data.
     text, _ = pod_references.detach(attempt.payload.decode(errors="replace"))
     try:
         data = msgspec.json.decode(text or "null")
@@ -289,9 +323,11 @@ def _call(attempt: _Attempt, **fields: Any) -> StubCall:
 def _render(
     attempt: _Attempt, defined: DefinedHandler, stored: types_pb2.Job, notes: Notes, timeout_s: int | None
 ) -> dict[str, Any]:
-    """Render the attempt's Job, and return the pod that the Job controller would create from it."""
+    """Render the attempt's Kubernetes Job, and return the pod that the Job controller would create from it."""
+    # A handler inside a template or a scheduler has an owner, and runs in the operator's pool. Others are in a
+    # WorkerPool.
     pool_name = MANAGED_POOL if defined.handler.owner else defined.resource.name
-    pool = Pool(defined.resource.namespace or "default", pool_name, "local")
+    pool = Pool(namespace=defined.resource.namespace or "default", name=pool_name, uid="local")
     rendered = delivery.render(
         pool,
         defined.handler,
@@ -305,8 +341,10 @@ def _render(
     )
     job_name = rendered["metadata"]["name"]
     template = rendered["spec"]["template"]
+    # Kubernetes shortens the prefix so that a generated name has at most 63 characters.
+    name_prefix = f"{job_name}-"[: 63 - len(_POD_SUFFIX)]
     metadata = template["metadata"] | {
-        "name": f"{f'{job_name}-'[: 63 - len(_POD_SUFFIX)]}{_POD_SUFFIX}",
+        "name": name_prefix + _POD_SUFFIX,
         "namespace": pool.namespace,
         "uid": str(uuid.uuid5(uuid.NAMESPACE_OID, job_name)),
     }

@@ -43,12 +43,16 @@ class Step(NamedTuple):
 
 
 def handlers(bundle: Bundle) -> dict[Target, DefinedHandler]:
-    """Return the handlers inside schedulers, templates and pools. Raises ManifestError."""
+    """Return the pod and HTTP handlers in schedulers, templates and pools by queue and job name.
+
+    Raises ManifestError.
+    """
     defined = {}
     for resource in bundle.of(WORKER_POOL, JOB_SCHEDULER, FLOW_TEMPLATE):
         jobs = pod_checks.jobs(resource.kind, resource.spec)
         fields = [field for field, job in jobs if "pod" in job or "http" in job]
         try:
+            # Both lists follow the order of the spec, so each handler is paired with the path that defines it.
             for field, handler in zip(fields, _handlers_in(resource), strict=True):
                 for queue in handler.queues:
                     defined[queue, handler.name] = DefinedHandler(handler, resource, f"spec.{field}")
@@ -58,7 +62,9 @@ def handlers(bundle: Bundle) -> dict[Target, DefinedHandler]:
 
 
 def _handlers_in(resource: Resource) -> list[Handler]:
+    """Parse the handlers that a WorkerPool lists, or that a template or a scheduler defines inline in its jobs."""
     if resource.kind != WORKER_POOL:
+        # The resource was never in a cluster, so its UID is a placeholder.
         owner = {"kind": resource.kind, "name": resource.name, "uid": "local"}
         items = inline.handlers(resource.kind, resource.name, resource.spec)
         return [_parse(item | {"owner": owner}) for item in items]
@@ -69,13 +75,17 @@ def _handlers_in(resource: Resource) -> list[Handler]:
 
 
 def _parse(item: Mapping[str, Any]) -> Handler:
+    """Convert a handler's fields to a Handler, after checking any pod against the Kubernetes schema."""
     if "pod" in item:
         item = {**item, "pod": schema.check(item["pod"], schema.POD, "pod")}
     return resources.parse(item, Handler)
 
 
 def template_of(bundle: Bundle, entry: Resource) -> Resource | None:
-    """Return the template that a resource runs, or None for a scheduler that adds a job. Raises ManifestError."""
+    """Return the template that a FlowRun or a scheduler runs, or the resource itself if it is a template.
+
+    Return None for a scheduler that adds a single job. Raises ManifestError if the template is missing.
+    """
     if entry.kind == FLOW_RUN:
         return bundle.template(entry.spec["templateRef"]["name"], entry, "spec.templateRef.name")
     if entry.kind == JOB_SCHEDULER and "flow" in entry.spec:
@@ -94,28 +104,39 @@ def reachable(bundle: Bundle, entry: Resource) -> list[Step]:
     """Return every step that a run of a template, a FlowRun or a scheduler can contain. Raises ManifestError."""
     template = template_of(bundle, entry)
     if template is not None:
-        return list(_steps_in(bundle, template, "", "", ()))
+        return list(_steps_in(bundle, template, prefix="", item_prefix="", outer=()))
+    # Without a template, this is a scheduler that adds a single job.
     job = entry.spec["jobTemplate"]
-    target = _target(job, (inline.scheduler_queue(entry.name), entry.name))
-    return [Step(target[1], target, entry, "spec.jobTemplate")]
+    queue, job_name = _target(job, inline_target=(inline.scheduler_queue(entry.name), entry.name))
+    return [Step(path=job_name, target=(queue, job_name), resource=entry, field="spec.jobTemplate")]
 
 
 def everything(bundle: Bundle) -> list[Step]:
     """Return the steps of every template, and the jobs of every scheduler and pool. Raises ManifestError."""
     listed = []
     for resource in bundle.of(FLOW_TEMPLATE, JOB_SCHEDULER, FLOW_RUN):
+        # Skip a FlowRun or a scheduler that runs a template, because that template lists the same steps.
         if resource.kind == FLOW_TEMPLATE or template_of(bundle, resource) is None:
             listed += reachable(bundle, resource)
+    # Add the handlers that no step uses, such as a WorkerPool's.
     targets = {step.target for step in listed}
     for target, defined in handlers(bundle).items():
         if target not in targets:
-            listed.append(Step(target[1], target, defined.resource, defined.field))
+            _, job_name = target
+            listed.append(Step(path=job_name, target=target, resource=defined.resource, field=defined.field))
     return listed
 
 
 def _steps_in(
     bundle: Bundle, template: Resource, prefix: str, item_prefix: str, outer: tuple[str, ...]
 ) -> Iterator[Step]:
+    """Yield a template's steps, including those of nested templates, or its nodes if it is a tree.
+
+    Args:
+        prefix: The path of the enclosing step with a final dot, such as `load.`. It is empty at the top level.
+        item_prefix: The same path with ANY_INDEX after each loop, such as `load.<index>.`.
+        outer: The names of the enclosing templates, which reveal a cycle.
+    """
     if template.name in outer:
         raise template.error("spec.steps: the template runs itself; remove the step that does so")
     for field, step in _own_steps(template):
@@ -135,20 +156,26 @@ def _steps_in(
 
 
 def _nodes_in(template: Resource, prefix: str) -> Iterator[Step]:
-    """Yield the nodes of a tree. The paths of its children omit the root, unless the tree is nested."""
-    prefixes: dict[str, str] = {}
+    """Yield a Step for each node of a tree template, which lists its root first and parents before their children.
+
+    `prefix` is the path of the enclosing step with a final dot, or empty if the tree is not nested. A node's path
+    extends its parent's, except that the children of a top-level root leave out the root's name.
+    """
+    child_prefixes: dict[str, str] = {}
     for index, node in enumerate(template.spec.get("nodes", ())):
-        path = prefixes.get(node.get("parent"), prefix) + node["name"]
-        is_root = index == 0 and not prefix
-        prefixes[node["name"]] = "" if is_root else f"{path}."
+        path = child_prefixes.get(node.get("parent"), prefix) + node["name"]
+        is_top_level_root = index == 0 and not prefix
+        child_prefixes[node["name"]] = "" if is_top_level_root else f"{path}."
         yield Step(path, (node["job"]["queue"], node["job"]["name"]), template, f"spec.nodes[{index}]")
 
 
 def _own_steps(template: Resource) -> Iterator[tuple[str, Mapping[str, Any]]]:
+    """Yield the field path and the fields of each step and clean-up step, without entering nested templates."""
     for field in ("steps", "finally"):
         for index, step in enumerate(template.spec.get(field, ())):
             yield f"spec.{field}[{index}]", step
 
 
 def _target(job: Mapping[str, Any], inline_target: Target) -> Target:
+    """Return a job's queue and name. A job with an inline pod or request has no queue, and gets `inline_target`."""
     return (job["queue"], job["name"]) if "queue" in job else inline_target

@@ -107,7 +107,10 @@ class Stubs:
         self._stubs: list[Stub] = []
 
     def add(self, stub: Stub, steps: Sequence[Step]) -> None:
-        """Add a stub. Raises ValueError if it can match none of these steps' jobs."""
+        """Add a stub. Raises ValueError unless its pattern can match one of these steps that runs a job.
+
+        Approvals and nested templates have no job of their own (their `target` is None), so they cannot be stubbed.
+        """
         matched = [step for step in steps if may_match(stub.pattern, step)]
         if any(step.target for step in matched):
             self._stubs.append(stub)
@@ -120,7 +123,7 @@ class Stubs:
             raise ValueError(f"step {path} runs a template; stub the steps inside it, as in '{path}.*'")
 
     def find(self, *names: str) -> Stub | None:
-        """Return the stub for a step with these names, of which the most specific comes first."""
+        """Return the stub for a step, or None. `names` are the step's alternative names, the most specific first."""
         latest_first = self._stubs[::-1]
         for name in names:
             for stub in latest_first:
@@ -129,11 +132,11 @@ class Stubs:
         return next((stub for stub in latest_first if matches(stub.pattern, *names)), None)
 
     def covers(self, step: Step) -> bool:
-        """Return whether every job of a step has a stub."""
+        """Return whether all of a step's jobs have a stub, which for a loop means every item."""
         return self.find(*_names(step)) is not None
 
     def touches(self, step: Step) -> bool:
-        """Return whether some job of a step, such as one item, can have a stub."""
+        """Return whether a stub can match at least one of a step's jobs, such as a single item of a loop."""
         return any(may_match(stub.pattern, step) for stub in self._stubs)
 
 
@@ -143,28 +146,31 @@ def matches(pattern: str, *names: str) -> bool:
 
 
 def may_match(pattern: str, step: Step) -> bool:
-    """Return whether a pattern matches a step, or one of its items."""
+    """Return whether a pattern matches a step, or could match one of its loop items, as `load.3` does for `load`."""
+    # The items are not known yet, so `item_path` has ANY_INDEX for each index. Give the pattern the same form.
     parts = [ANY_INDEX if part.isdecimal() else part for part in pattern.split(".")]
     return matches(pattern, *_names(step)) or matches(".".join(parts), step.item_path)
 
 
 def without_indexes(path: str) -> str:
-    """Turn the path of an item, or of a step inside one, into that of its step."""
+    """Remove the loop indexes from a path, so that `load.3.parse` becomes `load.parse`."""
     return ".".join(part for part in path.split(".") if not part.isdecimal())
 
 
 def list_paths(steps: Iterable[Step]) -> str:
-    """Name the steps that the user can choose from."""
+    """Return the end of an error message, which suggests up to 20 of these steps' paths."""
     paths = list(dict.fromkeys(step.path for step in steps))
     if not paths:
         return "there is no such step in the manifests"
-    return f"use one of {', '.join(paths[:20])}" + (", …" if paths[20:] else "")
+    return f"use one of {', '.join(paths[:20])}" + (", …" if len(paths) > 20 else "")
 
 
 def _names(step: Step) -> list[str]:
+    """Return the names by which a pattern can match a step: its path, its item path and its job's name."""
     names = [step.path]
     if step.item_path:
         names.append(step.item_path)
     if step.target:
-        names.append(step.target[1])
+        _, job_name = step.target
+        names.append(job_name)
     return names

@@ -15,6 +15,7 @@ import docker
 from anvilmq.local.engine.connection import Engine
 
 _UPLOAD_TRIES: Final = 3
+_READ_BYTES: Final = 1 << 20
 _GO_DIRECTORY: Final = 1 << 31
 _GO_SYMLINK: Final = 1 << 27
 """The API reports a file's type in the bits of Go's FileMode."""
@@ -59,9 +60,9 @@ class Files:
                 return
 
     async def file_type(self, path: str) -> int | None:
-        """Return S_IFDIR, S_IFLNK or S_IFREG for a path, or None if nothing is there."""
+        """Return S_IFDIR, S_IFLNK or S_IFREG for a path without following a link, or None if nothing is there."""
         if self._engine.is_podman:
-            # Podman resolves the links in a volume before it describes a path, so only its parent shows a link.
+            # Podman's stat call follows links in a volume, so a link shows only in an archive of its parent directory.
             return await self._engine.follow(lambda: self._find_in_parent(PurePosixPath(path)))
         try:
             details = await self._engine.call(self._stat, path)
@@ -72,8 +73,10 @@ class Files:
         return stat.S_IFDIR if details["mode"] & _GO_DIRECTORY else stat.S_IFREG
 
     def _find_in_parent(self, path: PurePosixPath) -> int | None:
+        """Download a path's parent directory, and return the path's file type in it, or None if it is absent."""
         with self._download(str(path.parent)) as reader:
             for member in reader:
+                # Each member's name starts with that of the parent directory.
                 if PurePosixPath(member.name).parts[1:] != (path.name,):
                     continue
                 if member.issym():
@@ -82,7 +85,8 @@ class Files:
         return None
 
     def _stat(self, path: str) -> dict[str, Any]:
-        # The package only offers a download, which would read the whole directory.
+        """Return the engine's metadata for a path in the container. Raises NotFound."""
+        # The docker package only offers a download, which would read the whole directory.
         api = self._engine.api
         url = f"{api.base_url}/v{api.api_version}/containers/{self._id}/archive"
         response = api.head(url, params={"path": path}, timeout=api.timeout)
@@ -97,20 +101,28 @@ class Files:
         return await self._engine.call(self._read_end, path, size)
 
     def _read_end(self, path: str, size: int) -> bytes:
+        """Stream a file from the container, and keep only its last `size` bytes. This blocks."""
         end = b""
         with self._download(path) as reader:
             for member in reader:
                 file = reader.extractfile(member)
-                while file is not None and (chunk := file.read(1 << 20)):
+                if file is None:
+                    continue
+                chunk = file.read(_READ_BYTES)
+                while chunk:
                     end = (end + chunk)[-size:]
+                    chunk = file.read(_READ_BYTES)
         return end
 
     def _download(self, path: str) -> tarfile.TarFile:
+        """Open a file or a directory of the container as a tar stream, which can be read only once and in order."""
         chunks, _ = self._engine.api.get_archive(self._id, path)
         return tarfile.open(fileobj=io.BufferedReader(_ChunkReader(chunks)), mode="r|")
 
 
 class _ChunkReader(io.RawIOBase):
+    """Presents an iterator of byte chunks as a readable file."""
+
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self._chunks = chunks
         self._rest = memoryview(b"")

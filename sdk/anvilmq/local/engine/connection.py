@@ -57,38 +57,51 @@ class Engine:
         self.address = address
         self.is_podman = any("Podman" in part["Name"] for part in version.get("Components", ()))
         self.name = f"{'Podman' if self.is_podman else 'Docker'} {version['Version']}"
+        # A Podman service that this command started has a new temporary address each time.
         self.identity = "podman" if is_own_service else address
         self._pending: set[futures.Future[Any]] = set()
 
     async def call(self, function: Callable[..., T], *args: Any, **options: Any) -> T:
-        """Make a short call. If the caller is cancelled, the call continues until `settle`."""
+        """Run a short blocking call in a thread, and return its result.
+
+        Cancelling the caller does not stop the call, so it is tracked for `settle` to wait for.
+        """
         future = _in_thread(lambda: function(*args, **options))
         self._pending.add(future)
         future.add_done_callback(self._pending.discard)
         return await asyncio.wrap_future(future)
 
     async def follow(self, function: Callable[[], T]) -> T:
-        """Make a call that can last as long as a container or a pull."""
+        """Run a long blocking call, such as an image pull, in a thread. Unlike with `call`, `settle` ignores it."""
         return await asyncio.wrap_future(_in_thread(function))
 
     async def settle(self) -> None:
-        """Wait for the short calls that are in progress, so that none of them creates anything later."""
+        """Wait for the calls that `call` has started, so that none creates a container or a volume after a clean-up."""
         await asyncio.wrap_future(_in_thread(lambda: futures.wait(self._pending.copy())))
 
 
 def explain(error: BaseException) -> str:
-    """Return the engine's own message for a failed call."""
-    return " ".join(str(getattr(error, "explanation", None) or _root_cause(error)).split())
+    """Return the engine's own message for a failed call, or else the error's root cause, on one line."""
+    explanation = getattr(error, "explanation", None)
+    if not explanation:
+        explanation = _root_cause(error)
+    return " ".join(str(explanation).split())
 
 
 def _root_cause(error: BaseException) -> object:
-    while (cause := error.__cause__ or error.__context__) is not None:
+    """Return the innermost exception of a chain, or only its description if it comes from the operating system."""
+    cause = error.__cause__ or error.__context__
+    while cause is not None:
         error = cause
+        cause = error.__cause__ or error.__context__
     return getattr(error, "strerror", None) or error
 
 
 def _in_thread(function: Callable[[], T]) -> futures.Future[T]:
-    """Run a function in a daemon thread of its own, because each running container occupies one."""
+    """Run a function in a new daemon thread, and return the future of its result.
+
+    A pool could run out of threads, because each running container occupies one.
+    """
     future: futures.Future[T] = futures.Future()
     future.set_running_or_notify_cancel()
 
@@ -104,7 +117,10 @@ def _in_thread(function: Callable[[], T]) -> futures.Future[T]:
 
 @contextlib.asynccontextmanager
 async def connect(requested: str | None) -> AsyncIterator[Engine]:
-    """Connect to the engine at an address, or else to this machine's own. Raises EngineError."""
+    """Connect to the `requested` address, or to this machine's engine if it is None. Raises EngineError.
+
+    If no engine is running, a temporary Podman service runs for the duration of the block.
+    """
     async with contextlib.AsyncExitStack() as stack:
         address = _configured_address(requested)
         is_own_service = address is None
@@ -116,13 +132,16 @@ async def connect(requested: str | None) -> AsyncIterator[Engine]:
 
 
 def _open(address: _Address) -> tuple[Any, dict[str, Any]]:
+    """Return an API client for an address, and the engine's version details. Raises EngineError."""
     try:
         if address.url.startswith("unix://"):
-            # The package would leave its socket open after a failure.
+            # Try the socket first, because the docker package leaks its own socket if it cannot connect.
             with socket.socket(socket.AF_UNIX) as probe:
                 probe.settimeout(_CONNECT_TIMEOUT_S)
                 probe.connect(address.url.removeprefix("unix://"))
-        api = docker.APIClient(address.url, "auto", _CONNECT_TIMEOUT_S, address.tls or False, max_pool_size=256)
+        api = docker.APIClient(
+            address.url, version="auto", timeout=_CONNECT_TIMEOUT_S, tls=address.tls or False, max_pool_size=256
+        )
         api.timeout = _CALL_TIMEOUT_S
         return api, api.version()
     except ERRORS as error:
@@ -131,9 +150,13 @@ def _open(address: _Address) -> tuple[Any, dict[str, Any]]:
 
 
 def _configured_address(requested: str | None) -> _Address | None:
-    """Return the address of a running engine, or None if Podman's service must be started."""
+    """Return the engine's address, or None if Podman's service must be started. Raises EngineError.
+
+    The `requested` address from --engine comes first, then Docker's settings, and then the default sockets.
+    """
     selected = _selected_by_docker()
     if requested is not None:
+        # Docker's TLS settings apply only to the address that they were configured for.
         tls = selected.tls if selected is not None and selected.url == requested else None
         return _Address(requested, "--engine", tls)
     if selected is not None:
@@ -152,6 +175,7 @@ def _configured_address(requested: str | None) -> _Address | None:
 
 
 def _selected_by_docker() -> _Address | None:
+    """Return the address that DOCKER_HOST or the current Docker context selects, or None for the default context."""
     try:
         if settings.docker_host():
             return _Address(settings.docker_host(), "DOCKER_HOST", docker.utils.kwargs_from_env().get("tls"))
@@ -168,6 +192,7 @@ def _selected_by_docker() -> _Address | None:
 
 @contextlib.asynccontextmanager
 async def _podman_service() -> AsyncIterator[_Address]:
+    """Run Podman's API service on a temporary socket during the block, and yield its address."""
     directory = Path(tempfile.mkdtemp(prefix="anvilmq-podman-"))
     # A new session keeps Ctrl-C from stopping the service, which the clean-up still needs.
     service = await asyncio.create_subprocess_exec(
@@ -181,10 +206,12 @@ async def _podman_service() -> AsyncIterator[_Address]:
         await _wait_for_socket(directory)
         yield _Address(f"unix://{directory}/podman.sock", "the default")
     finally:
+        # A line on its standard input makes the shell script stop the service and delete the directory.
         await service.communicate(b"\n")
 
 
 async def _wait_for_socket(directory: Path) -> None:
+    """Wait for Podman's service to create its socket. Raises EngineError if it logs an error or takes too long."""
     log = directory / "log"
     give_up_at = asyncio.get_running_loop().time() + _START_TIMEOUT_S
     while not (directory / "podman.sock").exists():

@@ -48,6 +48,7 @@ def build(
 ) -> dict[str, Any]:
     """Return the body of the request that creates a container. Raises HandlerFailed."""
     pod_security = pod["spec"].get("securityContext", {})
+    # The container's settings override the pod's.
     security = pod_security | container.get("securityContext", {})
     host = _privileges(security, pod_security) | _memory_limit(container)
     host["NetworkMode"] = network.mode
@@ -58,6 +59,7 @@ def build(
         for mount in (*mounts, *network_files)
     ]
     if is_podman and host["ReadonlyRootfs"]:
+        # Podman would leave these directories writable, so cover them with read-only mounts.
         host["Tmpfs"] = {path: "ro" for path in _PODMAN_WRITABLE if path not in targets}
     name = pod["metadata"]["name"]
     config = {
@@ -81,13 +83,17 @@ def build(
 
 
 def needs_writable_root(config: Fields) -> bool:
-    """Return whether a container runs as root, but may lack the capability that overrides the mode of /."""
+    """Return whether a container that runs as root needs write permission on / in order to create files there.
+
+    Root normally ignores permissions, but it may not once capabilities are dropped. An empty user means root.
+    """
     host = config["HostConfig"]
     is_root = config["User"].partition(":")[0] in ("", "0", "root")
     return is_root and bool(host["CapDrop"]) and not host["ReadonlyRootfs"]
 
 
 def _privileges(security: Fields, pod_security: Fields) -> dict[str, Any]:
+    """Return the HostConfig fields for a container's merged securityContext and the pod's additional groups."""
     groups = list(pod_security.get("supplementalGroups", ()))
     if "fsGroup" in pod_security:
         groups.append(pod_security["fsGroup"])
@@ -101,15 +107,21 @@ def _privileges(security: Fields, pod_security: Fields) -> dict[str, Any]:
 
 
 def _memory_limit(container: Fields) -> dict[str, Any]:
+    """Return the HostConfig fields that apply a container's memory limit, if it has one."""
     limit = container.get("resources", {}).get("limits", {}).get("memory")
     if limit is None:
         return {}
-    # A node has no swap. MemorySwap is the sum of memory and swap.
+    # MemorySwap is the sum of memory and swap, so equal values disable swap, as on a Kubernetes node.
     return dict.fromkeys(("Memory", "MemorySwap"), pod_checks.amount(limit))
 
 
 def _user(container: Fields, security: Fields, image: Image) -> str:
-    user = str(security.get("runAsUser", image.user.partition(":")[0]))
+    """Return the `user` or `user:group` to run as. runAsUser and runAsGroup override the image's own.
+
+    Raises HandlerFailed if runAsNonRoot is set and the user is not a non-zero number. An empty user means root.
+    """
+    image_user, _, _ = image.user.partition(":")
+    user = str(security.get("runAsUser", image_user))
     if security.get("runAsNonRoot") and not (user.isdecimal() and int(user)):
         problem = "it would run as root" if user in ("", "0") else f"its image's user {user!r} is not a number"
         raise HandlerFailed(

@@ -40,18 +40,24 @@ class Container:
         self._output: asyncio.Future[None] | None = None
 
     async def start(self, log: ContainerLog) -> None:
-        """Start the container, and copy its output. Attaching first ensures that no line is lost."""
+        """Start the container, and copy its output to `log` in the background.
+
+        If the engine refuses, this sets `start_error` instead of raising. Attaching first ensures that no line is lost.
+        """
         api = self._engine.api
         loop = asyncio.get_running_loop()
         try:
             frames = await self._engine.call(api.attach, self.id, stream=True, demux=True)
         except docker.errors.APIError as error:
-            # Podman looks for the container's program at this point.
+            # Podman reports a missing program when attaching, before the start.
             self.start_error = explain(error)
             return
 
         def copy() -> None:
+            """Pass the output from this thread to the log, until it ends or the connection or the loop is closed."""
+
             async def feed(chunk: bytes) -> None:
+                """Write to the log on the event loop's thread."""
                 log.feed(chunk)
 
             with contextlib.closing(frames), contextlib.suppress(OSError, RuntimeError):
@@ -72,14 +78,18 @@ class Container:
             return {"ExitCode": START_ERROR_CODE}
         assert self._output is not None
         api = self._engine.api
-        # The output normally ends with the container. Podman's own wait call notices an exit much later.
-        while (state := await self._state_after_output()).get("Running"):
+        # Watch for the end of the output first, because Podman's own wait call notices an exit much later.
+        state = await self._state_after_output()
+        while state.get("Running"):
             if self._output.done():
+                # The output ended early, so only the engine can report the exit.
                 await self._engine.follow(lambda: api.wait(self.id))
+            state = await self._state_after_output()
         await asyncio.wait([self._output], timeout=_LOG_DRAIN_S)
         return state
 
     async def _state_after_output(self) -> Mapping[str, Any]:
+        """Wait up to ten seconds for the output to end, and return the container's state, even if it still runs."""
         assert self._output is not None
         await asyncio.wait([self._output], timeout=_POLL_S * 10)
         state: Mapping[str, Any] = (await self._engine.call(self._engine.api.inspect_container, self.id))["State"]
@@ -93,7 +103,7 @@ class Container:
             await asyncio.wait([self._output], timeout=_POLL_S)
 
     async def network_namespace(self) -> Network:
-        """Return the container's network as the path of a namespace, which only Podman accepts."""
+        """Return a Network that joins this sidecar by the path of its network namespace. Only Podman accepts this."""
         details = await self._engine.call(self._engine.api.inspect_container, self.id)
         path = details["NetworkSettings"].get("SandboxKey")
         if not path:
@@ -103,7 +113,10 @@ class Container:
         return Network(f"ns:{path}", files)
 
     async def passes(self, probe: Mapping[str, Any], port: int) -> bool:
-        """Run a startup probe once. `port` is the number of a tcpSocket probe's port."""
+        """Run an exec or tcpSocket startup probe once, and return whether it succeeded.
+
+        A tcpSocket probe does not connect. It looks for a listener on `port` in the container's own socket tables.
+        """
         try:
             async with asyncio.timeout(max(probe.get("timeoutSeconds", 1), _POLL_S * 10)):
                 if "exec" in probe:
@@ -114,12 +127,13 @@ class Container:
                 )
         except (TimeoutError, docker.errors.APIError):
             return False
-        if exit_code in (126, 127):
+        if exit_code in (126, 127):  # The program is not executable, or was not found.
             remedy = "use an exec probe, or stub the step"
             raise HandlerFailed(f"a local run needs the program cat in the sidecar for a tcpSocket probe; {remedy}")
         return re.search(_LISTENING.format(port=port), output) is not None
 
     def _execute(self, command: Sequence[str]) -> tuple[int, str]:
+        """Run a command in the container, and return its exit code and output. This blocks."""
         api = self._engine.api
         exec_id = api.exec_create(self.id, list(command))["Id"]
         output = api.exec_start(exec_id)
@@ -127,12 +141,16 @@ class Container:
 
 
 def _whole_lines(frames: Iterable[tuple[bytes | None, bytes | None]]) -> Iterator[bytes]:
-    """Merge standard output and standard error by lines, as a cluster's log does."""
+    """Merge standard output and standard error without mixing their lines, as a cluster's log does.
+
+    Each frame is a pair of stdout and stderr chunks. An unfinished line is held back until it ends or grows too long.
+    """
     unfinished = [b"", b""]
     for frame in frames:
         for stream, chunk in enumerate(frame):
             data = unfinished[stream] + (chunk or b"")
-            end = len(data) if len(data) > _MAX_HELD_BYTES else data.rfind(b"\n") + 1
+            after_last_newline = data.rfind(b"\n") + 1
+            end = len(data) if len(data) > _MAX_HELD_BYTES else after_last_newline
             unfinished[stream] = data[end:]
             if end:
                 yield data[:end]
@@ -146,7 +164,9 @@ async def paused(engine: Engine, containers: Iterable[Container]) -> AsyncIterat
     frozen: list[str] = []
 
     async def pause(container_id: str) -> None:
+        """Pause a container. A refusal is an error only if the container is still running."""
         try:
+            # Record it first, because the pause can take effect even if this task is cancelled.
             frozen.append(container_id)
             await engine.call(engine.api.pause, container_id)
         except docker.errors.APIError as error:
@@ -157,6 +177,7 @@ async def paused(engine: Engine, containers: Iterable[Container]) -> AsyncIterat
                     raise HandlerFailed(f"{problem}; {remedy}") from None
 
     async def resume(container_id: str) -> None:
+        """Unpause a container, which may have exited or never been paused."""
         with contextlib.suppress(docker.errors.APIError):
             await engine.call(engine.api.unpause, container_id)
 
@@ -165,5 +186,6 @@ async def paused(engine: Engine, containers: Iterable[Container]) -> AsyncIterat
             await pause(container.id)
         yield
     finally:
+        # A pause that is still in progress must not take effect after the resume.
         await engine.settle()
         await asyncio.gather(*map(resume, frozen))

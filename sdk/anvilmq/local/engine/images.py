@@ -39,20 +39,22 @@ class Images:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def provide(self, container: Mapping[str, Any]) -> Image:
-        """Return a container's image. Raises Unresolved."""
+        """Return a container's image or the user's substitute for it, pulling it if necessary. Raises Unresolved."""
         name = container["image"]
         repository, version = _split(name)
-        policy = container.get("imagePullPolicy") or ("Always" if version == "latest" else "IfNotPresent")
+        default_policy = "Always" if version == "latest" else "IfNotPresent"
+        policy = container.get("imagePullPolicy") or default_policy
         substitute = self._substitutes.get(name) or self._substitutes.get(repository)
         if substitute:
             name = substitute
-            policy = "IfNotPresent"
+            policy = "IfNotPresent"  # A substitute may exist only on this machine.
         async with self._locks[name]:
             if name not in self._known:
                 self._known[name] = await self._load(name, policy)
         return self._known[name]
 
     async def _load(self, name: str, policy: str) -> Image:
+        """Look up an image, and pull it as its imagePullPolicy requires. Raises Unresolved if it is unavailable."""
         remedy = f"correct the name, log in to its registry, or substitute a local image with --image {name}=NEW"
         details = None if policy == "Always" else await self._inspect(name)
         if details is None and policy != "Never":
@@ -64,9 +66,11 @@ class Images:
             details = await self._inspect(name)
         if details is None:
             raise Unresolved(f"the container engine does not have the image {name}; {remedy}")
-        return Image(name, (details.get("Config") or {}).get("User") or "")
+        config = details.get("Config") or {}
+        return Image(name, user=config.get("User") or "")
 
     async def _inspect(self, name: str) -> dict[str, Any] | None:
+        """Return the engine's details of an image, or None if it does not have the image."""
         try:
             details: dict[str, Any] = await self._engine.call(self._engine.api.inspect_image, name)
         except docker.errors.NotFound:
@@ -74,6 +78,7 @@ class Images:
         return details
 
     def _pull(self, name: str) -> None:
+        """Pull an image, and periodically report the size downloaded across its layers. This blocks."""
         repository, version = _split(name)
         downloaded: dict[str, int] = {}
         reported_at = time.monotonic()

@@ -38,7 +38,10 @@ class Owner:
 
 @contextlib.asynccontextmanager
 async def owning(engine: Engine) -> AsyncIterator[Owner]:
-    """Remove what killed commands have left, and then own objects until the block ends."""
+    """Yield an Owner whose labelled containers and volumes are removed when the block ends, except its kept volumes.
+
+    The containers and volumes that killed commands have left behind are removed first.
+    """
     directory = settings.state_directory()
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     await _remove_leftovers(engine, directory)
@@ -46,7 +49,7 @@ async def owning(engine: Engine) -> AsyncIterator[Owner]:
     path = directory / f"{owner.id}.lock"
     with path.open("x") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
-        # Another command ignores the file until it names the engine, so it never takes a new owner for a dead one.
+        # Write only after locking. Other commands skip an empty file, so they never mistake this owner for a dead one.
         file.write(engine.identity)
         file.flush()
         try:
@@ -58,18 +61,21 @@ async def owning(engine: Engine) -> AsyncIterator[Owner]:
 
 
 async def _remove_leftovers(engine: Engine, directory: Path) -> None:
+    """Remove this engine's containers and volumes that belong to dead commands, and those commands' lock files."""
     for path in sorted(directory.glob("*.lock")):  # noqa: ASYNC240 - the directory is small
+        # BlockingIOError means that the owner still holds its lock, and so is alive.
         with contextlib.suppress(FileNotFoundError, BlockingIOError), path.open() as file:
             if file.read() != engine.identity:
                 continue
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            # An owner that ended normally has removed its file, and may have kept a volume.
+            # If the file is gone, its owner has just ended normally, and any volume that it kept must stay.
             if path.exists():
-                await _remove_objects(engine, path.stem, ())
+                await _remove_objects(engine, owner_id=path.stem, kept_volumes=())
                 path.unlink()
 
 
 async def _remove_objects(engine: Engine, owner_id: str, kept_volumes: Collection[str]) -> None:
+    """Remove the containers and then the volumes that have an owner's label, except the kept volumes."""
     selector = {"label": f"{LABEL}={owner_id}"}
     containers = await engine.call(engine.api.containers, all=True, filters=selector)
     # Podman refuses to remove a sidecar before the containers that share its network.

@@ -71,7 +71,10 @@ class Node:
         self._removals: set[asyncio.Task[None]] = set()
 
     async def run(self, output: PodOutput, workspace: Workspace | None, timeout_s: int | None) -> None:
-        """Run a pod until it has ended. Raises Unresolved, HandlerFailed, or TimeoutError after the timeout."""
+        """Run `output.pod` until it has ended, and then remove its containers in the background.
+
+        Raises Unresolved, HandlerFailed, or TimeoutError after the timeout.
+        """
         pod = _Pod(self, output, f"anvilmq-{self.owner.id}-{next(self._numbers)}")
         task = asyncio.current_task()
         assert task is not None
@@ -83,7 +86,7 @@ class Node:
             finally:
                 await pod.stop()
         except TimeoutError:
-            raise
+            raise  # It is an OSError, so the next clause would report it as a failure of the engine.
         except connection.ERRORS as error:
             raise kubelet.Unresolved(f"the container engine failed ({connection.explain(error)})") from None
         finally:
@@ -91,12 +94,14 @@ class Node:
             self._in_background(pod.remove())
 
     def _in_background(self, removal: Coroutine[Any, Any, None]) -> None:
+        """Start a pod's removal as a task that `stop` waits for."""
         task = asyncio.create_task(removal)
         self._removals.add(task)
         task.add_done_callback(self._removals.discard)
 
     async def stop(self) -> None:
         """End the pods that are still running without a grace period, and wait until their containers are gone."""
+        # The first cancellation starts a pod's graceful stop, and the next one interrupts it.
         while self._attempts:
             for task in self._attempts:
                 task.cancel()
@@ -108,7 +113,11 @@ class Node:
 async def open_node(
     engine: Engine, admin: Admin, bundle: Bundle, options: Options, note: Callable[[str], None], store_id: str | None
 ) -> AsyncIterator[Node]:
-    """Provide a node, and remove its containers and volumes afterwards. Raises EngineError."""
+    """Yield a Node that runs pods on this engine, and remove its containers and volumes afterwards.
+
+    `note` prints progress. If `store_id` is set, it identifies broker data that outlives the command, and the
+    workspaces are kept for it. Raises EngineError.
+    """
     try:
         if options.network is not None:
             await _check_network(engine, options.network)
@@ -125,8 +134,9 @@ async def open_node(
 
 
 async def _check_network(engine: Engine, name: str) -> None:
+    """Raise EngineError unless --network names an existing network other than the host's."""
     not_a_bridge = "--network: a pod cannot use the host's network or a container's; name a bridge network"
-    if name == "host" or ":" in name:
+    if name == "host" or ":" in name:  # A colon marks a mode such as container:ID.
         raise EngineError(not_a_bridge)
     try:
         details = await engine.call(engine.api.inspect_network, name)
@@ -151,29 +161,41 @@ class _Pod:
         self._first_sidecar: Container | None = None
 
     async def run(self, workspace: Workspace | None) -> None:
+        """Start the containers in order, and stop at the first that fails.
+
+        A sidecar keeps running once it is ready. Any other container must exit before the next one starts.
+        """
         node = self._node
-        self._check_chosen_names(has_workspace=workspace is not None)
+        self._check_rendered_pod(has_workspace=workspace is not None)
         listed = [container for _, container in pod_checks.containers(self._pod)]
         images = [await node.images.provide(container) for container in listed]
-        pod_volumes = await self._prepare_volumes(images[-1], workspace)
+        main_image = images[-1]  # The init containers come first.
+        pod_volumes = await self._prepare_volumes(main_image, workspace)
         for container, image in zip(listed, images, strict=True):
             started = await self._start(container, image, pod_volumes)
-            if container.get("restartPolicy") == "Always":
+            is_sidecar = container.get("restartPolicy") == "Always"
+            if is_sidecar:
                 await self._await_sidecar(container, started)
                 continue
-            state = await self._beside_sidecars(started.wait())
+            state = await self._unless_sidecar_exits(started.wait())
             self._forget(started)
             await self._record_end(container, started, state, pod_volumes)
             if state["ExitCode"]:
                 return
 
-    def _check_chosen_names(self, *, has_workspace: bool) -> None:
-        """Repeat the checks of the template, now that the run has chosen its names."""
-        supplied = [*self._node.options.volumes, *([WORKSPACE_VOLUME] if has_workspace else [])]
+    def _check_rendered_pod(self, *, has_workspace: bool) -> None:
+        """Repeat the preflight checks, now that references such as a Secret's name have their values.
+
+        Raises Unresolved for the first problem.
+        """
+        supplied = list(self._node.options.volumes)
+        if has_workspace:
+            supplied.append(WORKSPACE_VOLUME)
         for problem in preflight.pod_problems({"spec": self._pod["spec"]}, self._node.bundle, supplied):
             raise kubelet.Unresolved(problem)
 
     async def _prepare_volumes(self, image: Image, workspace: Workspace | None) -> PodVolumes:
+        """Create the pod's own volume, find or create its workspace, and fill them with their initial files."""
         node = self._node
         own = await self._engine.call(self._engine.api.create_volume, self._name, labels=node.owner.labels)
         binds = [f"{self._name}:{volumes.POD_MOUNT}"]
@@ -182,22 +204,27 @@ class _Pod:
             shared = await node.workspaces.provide(workspace)
             binds.append(f"{shared.name}:{volumes.WORKSPACE_MOUNT}")
             self._record_workspace(workspace, shared)
+        # The engine reads and writes a volume's files only through a container. This one never starts, so any image
+        # works.
         config = {"Image": image.name, "Entrypoint": ["never-started"], "User": "0"}
         config_with_volumes = config | {"HostConfig": {"Binds": binds, "NetworkMode": "none"}}
-        files = Files(self._engine, await self._create(config_with_volumes, self._name, {}))
+        container_id = await self._create(config_with_volumes, self._name, labels={})
+        files = Files(self._engine, container_id)
         pod_volumes = PodVolumes(self._pod, files, own["Mountpoint"], self._output.notes)
         await pod_volumes.prepare(node.bundle, shared, node.options.volumes)
         return pod_volumes
 
     def _record_workspace(self, workspace: Workspace, volume: Volume) -> None:
-        """Let a retry find out whether the step's files still exist."""
+        """Save the workspace's volume in the job's progress, so that a retry can tell whether its files still exist."""
         notes = self._output.notes
         notes.progress.workspace = volume.name
+        # The IDs differ if the workspace is private to a nested run.
         if workspace.scope_id != workspace.flow_id:
             notes.progress.scope = workspace.scope_id
         notes.save()
 
     async def _create(self, config: Fields, name: str, labels: Mapping[str, str]) -> str:
+        """Create a container with the owner's labels, without starting it, and return its ID."""
         labelled = {**config, "Labels": {**self._node.owner.labels, **labels}}
         # A cancelled call can still create the container, which `remove` then finds by its name.
         self._created.append(name)
@@ -205,15 +232,20 @@ class _Pod:
         return str(created["Id"])
 
     async def _start(self, container: Fields, image: Image, pod_volumes: PodVolumes) -> Container:
+        """Create and start one container of the pod.
+
+        A running container could turn a subPath into a symbolic link between its check and the start, which would
+        expose the engine's own files. Every container that can write to such a volume is therefore paused meanwhile.
+        """
         node = self._node
         variables = kubelet.variables(self._pod, container, node.bundle)
-        exposed = pod_volumes.sources(container, only_sub_paths=True)
+        sub_path_volumes = pod_volumes.sources(container, only_sub_paths=True)
         labels = {ownership.SIDECAR_LABEL: "true"} if container.get("restartPolicy") == "Always" else {}
-        # A running container could turn a subPath into a symbolic link between its check and the start.
         async with node.starting:
-            writers = [other for other in node.running if not exposed.isdisjoint(other.writes_to)]
+            writers = [other for other in node.running if not sub_path_volumes.isdisjoint(other.writes_to)]
             network = await self._network_while_paused(writers)
-            async with containers.paused(self._engine, writers) if writers else contextlib.nullcontext():
+            writers_paused = containers.paused(self._engine, writers) if writers else contextlib.nullcontext()
+            async with writers_paused:
                 mounts = await pod_volumes.mounts(container, variables)
                 config = container_config.build(
                     self._pod, container, image, variables, mounts, network=network, is_podman=self._engine.is_podman
@@ -222,14 +254,18 @@ class _Pod:
                 if self._engine.is_podman and container_config.needs_writable_root(config):
                     # Podman gives / the mode 0555, whereas a cluster gives it 0755.
                     await Files(self._engine, container_id).upload("/", {".": Entry(0o755)})
-                started = Container(self._engine, container_id, pod_volumes.sources(container, only_sub_paths=False))
+                writes_to = pod_volumes.sources(container, only_sub_paths=False)
+                started = Container(self._engine, container_id, writes_to)
                 self._started.append(started)
                 node.running.add(started)
                 await started.start(self._output.logs[container["name"]])
         return started
 
     async def _network_while_paused(self, paused: Collection[Container]) -> Network:
-        """Return the network of the next container, in a form that it can join while these containers are paused."""
+        """Return the network for the next container: that of the pod's first sidecar, or else the configured one.
+
+        `paused` lists the containers that will be paused while the next one starts.
+        """
         sidecar = self._first_sidecar
         if sidecar is None:
             return Network(self._node.options.network or "default")
@@ -239,17 +275,17 @@ class _Pod:
         return Network(f"container:{sidecar.id}")
 
     async def _await_sidecar(self, container: Fields, started: Container) -> None:
-        """Wait until a sidecar has passed its startup probe. The later containers join the first one's network."""
+        """Watch a sidecar for an exit, and wait until it passes any startup probe. Raises HandlerFailed."""
         if started.start_error:
             raise HandlerFailed(f"sidecar {container['name']} could not start: {started.start_error}")
         if self._first_sidecar is None:
-            self._first_sidecar = started
+            self._first_sidecar = started  # The later containers join its network.
         self._sidecars[asyncio.create_task(started.wait())] = container["name"]
         if "startupProbe" in container:
-            await self._beside_sidecars(_probe_until_ready(container, started))
+            await self._unless_sidecar_exits(_probe_until_ready(container, started))
 
-    async def _beside_sidecars(self, work: Coroutine[Any, Any, Any]) -> Any:
-        """Return the result of a wait, unless a sidecar exits first."""
+    async def _unless_sidecar_exits(self, work: Coroutine[Any, Any, Any]) -> Any:
+        """Await `work` and return its result. If a sidecar exits first, cancel it and raise HandlerFailed."""
         task = asyncio.create_task(work)
         try:
             done, _ = await asyncio.wait([task, *self._sidecars], return_when=asyncio.FIRST_COMPLETED)
@@ -262,6 +298,7 @@ class _Pod:
             task.cancel()
 
     async def _record_end(self, container: Fields, started: Container, state: Fields, pod_volumes: PodVolumes) -> None:
+        """Record the exit code, the reason and the termination message of a container, as the kubelet would."""
         name = container["name"]
         log = self._output.logs[name]
         log.finish()
@@ -274,6 +311,7 @@ class _Pod:
         self._output.terminated(name, state["ExitCode"], message, "OOMKilled" if state.get("OOMKilled") else "")
 
     def _forget(self, container: Container) -> None:
+        """Stop tracking a container that is no longer running."""
         self._started.remove(container)
         self._node.running.discard(container)
 
@@ -302,7 +340,9 @@ class _Pod:
 
 
 async def _probe_until_ready(container: Fields, started: Container) -> None:
+    """Repeat a sidecar's startup probe until it passes. Raises HandlerFailed once the kubelet would give up."""
     probe = container["startupProbe"]
+    # An exec probe has no port. The port is then 0, as it is for an unknown port name, on which nothing listens.
     port = probe.get("tcpSocket", {}).get("port", 0)
     if isinstance(port, str):
         named = {one.get("name"): one.get("containerPort") for one in container.get("ports", ())}

@@ -61,7 +61,10 @@ class PodVolumes:
         self._directories: dict[str, _Directory] = {}
 
     async def prepare(self, bundle: Bundle, workspace: Volume | None, host_volumes: Mapping[str, Path]) -> None:
-        """Create the pod's directories and files. Raises Unresolved."""
+        """Create the pod's volumes, and an empty termination message file for each container. Raises Unresolved.
+
+        `host_volumes` maps the names of volumes to the directories that the user has supplied for them.
+        """
         # Other users of the engine's machine must not reach the Secrets below this directory.
         entries = {"pod": Entry(0o700), "pod/volumes": Entry(0o755), "pod/messages": Entry(0o755)}
         for _, container in pod_checks.containers(self._pod):
@@ -72,46 +75,69 @@ class PodVolumes:
                 await self._add_workspace(workspace)
             elif name in host_volumes:
                 is_read_only = volume.get("persistentVolumeClaim", {}).get("readOnly", False)
-                self._directories[name] = _Directory(str(host_volumes[name]), None, Entry(0o755), is_read_only)
+                self._directories[name] = _Directory(
+                    source=str(host_volumes[name]), mounted_at=None, template=Entry(0o755), is_read_only=is_read_only
+                )
             else:
                 entries |= self._add_own_volume(name, kubelet.files(volume, self._pod, bundle))
         await self._files.upload(POD_MOUNT, entries)
 
     def _add_own_volume(self, name: str, files: Mapping[str, kubelet.File] | None) -> dict[str, Entry]:
-        """Return the entries of a volume that has these files, or of an emptyDir."""
+        """Register a directory inside the pod's own engine volume, and return the entries to upload for it.
+
+        `files` holds the read-only contents of a Secret, ConfigMap or downward API volume. None means an emptyDir.
+        """
         path = f"pod/volumes/{name}"
         top = self._directory_entry(0o777 if files is None else 0o755)
-        self._directories[name] = _Directory(f"{self._path}/{path}", f"{POD_MOUNT}/{path}", top, files is not None)
+        self._directories[name] = _Directory(
+            source=f"{self._path}/{path}",
+            mounted_at=f"{POD_MOUNT}/{path}",
+            template=top,
+            is_read_only=files is not None,
+        )
         entries = {path: top}
         for relative, file in (files or {}).items():
+            # Add the directories above the file, outermost first. The slice drops ".".
             for parent in reversed(PurePosixPath(relative).parents[:-1]):
                 entries[f"{path}/{parent}"] = top
+            # As in Kubernetes, an fsGroup makes the file readable by its owner and that group.
             mode = file.mode if self._fs_group is None else file.mode | 0o440
             entries[f"{path}/{relative}"] = Entry(mode, top.group, file.content)
         return entries
 
     async def _add_workspace(self, workspace: Volume) -> None:
-        """Give the workspace the owner of a new disk, which only root or the fsGroup can write to."""
+        """Register the workspace as a volume of this pod, and set up its top directory.
+
+        As on a new disk in a cluster, only root and the pod's fsGroup can write to that directory.
+        """
         top = self._directory_entry(0o755)
         mounted_at = f"{WORKSPACE_MOUNT}/{WORKSPACE_FILES}"
         source = f"{workspace.path}/{WORKSPACE_FILES}"
         self._directories[WORKSPACE_VOLUME] = _Directory(source, mounted_at, top)
         async with workspace.preparing:
-            if self._fs_group is not None and workspace.groups - {self._fs_group}:
+            # `groups` has the fsGroup of each earlier pod, with None for a pod that had none.
+            other_groups = workspace.groups - {self._fs_group}
+            if self._fs_group is not None and other_groups:
                 self._notes.warn(
                     f"a cluster would give the workspace's existing files to the group {self._fs_group}, but a local "
                     "run cannot; use the same fsGroup in every step"
                 )
             if self._fs_group not in workspace.groups:
+                # A new fsGroup takes over the directory. A pod without one only creates it if it is missing.
                 if self._fs_group is not None or await self._file_type(source, mounted_at) is None:
                     await self._files.upload(WORKSPACE_MOUNT, {WORKSPACE_FILES: top})
                 workspace.groups.add(self._fs_group)
 
     def _directory_entry(self, mode: int) -> Entry:
+        """Return a directory entry with this mode. With an fsGroup, it is also setgid and writable by that group."""
         return Entry(mode) if self._fs_group is None else Entry(mode | _SET_GROUP, self._fs_group)
 
     def sources(self, container: Fields, *, only_sub_paths: bool) -> set[str]:
-        """Return the directories that a container can write to, or those in which it mounts a subPath."""
+        """Return the directories, on the engine's machine, of some of the writable volumes that a container mounts.
+
+        With `only_sub_paths`, these are the volumes that it mounts with a subPath. Otherwise they are the ones that it
+        mounts without readOnly.
+        """
         selected = set()
         for mount in container["volumeMounts"]:
             directory = self._directories[mount["name"]]
@@ -130,17 +156,20 @@ class PodVolumes:
         for mount in container["volumeMounts"]:
             directory = self._directories[mount["name"]]
             parts = _sub_path(container, mount, variables)
-            await self._check_sub_path(directory, parts, container)
+            await self._prepare_sub_path(directory, parts, container)
             is_read_only = directory.is_read_only or mount.get("readOnly", False)
             target = str(PurePosixPath("/", mount["mountPath"]))
             mounts.append(Mount("/".join((directory.source, *parts)), target, is_read_only))
         return mounts
 
-    async def _check_sub_path(self, directory: _Directory, parts: tuple[str, ...], container: Fields) -> None:
-        """Create the missing parts of a subPath. The engine would follow a link in it on its own machine."""
+    async def _prepare_sub_path(self, directory: _Directory, parts: tuple[str, ...], container: Fields) -> None:
+        """Create the missing directories of a subPath. Raises HandlerFailed if a part is a link or a parent is a file.
+
+        Links are refused because the engine would follow them on its own machine, outside the volume.
+        """
         for count in range(1, len(parts) + 1):
             relative = "/".join(parts[:count])
-            file_type = await self._provide_part(directory, relative)
+            file_type = await self._create_if_missing(directory, relative)
             if file_type == stat.S_IFLNK:
                 problem = f"{relative!r} is a symbolic link"
             elif file_type != stat.S_IFDIR and count < len(parts):
@@ -149,8 +178,9 @@ class PodVolumes:
                 continue
             raise HandlerFailed(f"container {container['name']} cannot mount its subPath, because {problem}")
 
-    async def _provide_part(self, directory: _Directory, relative: str) -> int:
-        if directory.mounted_at is None:
+    async def _create_if_missing(self, directory: _Directory, relative: str) -> int:
+        """Create a directory at a path in a volume if nothing is there, and return the path's file type."""
+        if directory.mounted_at is None:  # The user supplied this directory, so it is on this machine.
             path = Path(directory.source, relative)
             if not (path.is_symlink() or path.exists()):  # noqa: ASYNC240 - these calls are brief
                 path.mkdir()  # noqa: ASYNC240
@@ -163,7 +193,11 @@ class PodVolumes:
         return stat.S_IFDIR
 
     async def _file_type(self, source: str, mounted_at: str) -> int | None:
-        """Look on this machine if the volume is readable here, because Podman's API would send its whole content."""
+        """Return the type of a file in a volume, such as S_IFDIR, or None if it does not exist.
+
+        `source` is its path on the engine's machine, and `mounted_at` is its path for the engine's API. Reading
+        `source` directly is preferred, because Podman's API would send the whole parent directory.
+        """
         path = Path(source)
         if not os.access(path.parent, os.X_OK):
             return await self._files.file_type(mounted_at)
@@ -178,6 +212,10 @@ class PodVolumes:
 
 
 def _sub_path(container: Fields, mount: Fields, variables: Mapping[str, str]) -> tuple[str, ...]:
+    """Return the parts of a mount's subPath or expanded subPathExpr, which are empty if it has neither.
+
+    Raises HandlerFailed if a variable has no value, or if the path could leave the volume.
+    """
     text = mount.get("subPath", "")
     problem = ""
     if mount.get("subPathExpr"):

@@ -51,12 +51,18 @@ class Workspaces:
         self._engine = engine
         self._admin = admin
         self._store_id = store_id or owner.id
-        self._labels = {_STORE: self._store_id} | ({} if store_id else owner.labels)
+        self._labels = {_STORE: self._store_id}
+        if not store_id:
+            # The owner's labels cause the volumes to be removed when the command ends.
+            self._labels |= owner.labels
         self._volumes: dict[str, Volume] = {}
         self._lock = asyncio.Lock()
 
     async def provide(self, workspace: Workspace) -> Volume:
-        """Return the volume of a workspace. Raises HandlerFailed if it lacks the files of a completed step."""
+        """Return the volume of a workspace, creating it on first use.
+
+        Raises HandlerFailed if the volume was deleted after a completed step had used it.
+        """
         name = f"{pod_workspace.name(workspace.scope_id)}-{self._store_id}"
         async with self._lock:
             if name not in self._volumes:
@@ -68,6 +74,10 @@ class Workspaces:
         return self._volumes[name]
 
     async def _create(self, name: str, workspace: Workspace) -> dict[str, Any]:
+        """Create a missing volume, and return the engine's details of it.
+
+        If a completed step has already used a volume of this name, its files are lost, so this raises HandlerFailed.
+        """
         completed = JobFilter(flow_id=workspace.flow_id, states=[types_pb2.JOB_STATE_COMPLETED])
         request = ListJobsRequest(filter=completed, view=types_pb2.JOB_VIEW_FULL, omit_payloads=True)
         async for page in all_pages(request, lambda: self._admin.list_jobs(request)):
@@ -82,7 +92,7 @@ class Workspaces:
         return details
 
     async def remove_finished(self, now_ms: int) -> list[str]:
-        """Remove the volumes that are no longer needed, and return the names of the others."""
+        """Remove the workspace volumes that have expired, and return the names of those that their runs still need."""
         listing = await self._engine.call(self._engine.api.volumes, filters={"label": f"{_STORE}={self._store_id}"})
         remaining = []
         for details in listing["Volumes"] or ():
@@ -99,6 +109,7 @@ class Workspaces:
         return remaining
 
     async def _has_expired(self, labels: Mapping[str, str], now_ms: int) -> bool:
+        """Return whether a volume's run was deleted, has completed, or failed or was cancelled long enough ago."""
         try:
             node = (await self._admin.get_job(GetJobRequest(job_id=labels[pod_workspace.SCOPE]))).job
         except errors.NotFound:
