@@ -129,11 +129,11 @@ def _stubs(flags: LocalFlags, runnable: Sequence[Step]) -> Stubs:
     listed = []
     for pattern, text in values.pairs("--stub", flags["stub"]).items():
         try:
-            result = msgspec.json.decode(text, type=msgspec.Raw)
+            result = msgspec.json.decode(text)
         except (msgspec.DecodeError, RecursionError):
             remedy = f"""write null, a number, or a value such as '{pattern}="text"'"""
             raise exits.UsageError("--stub", f"the result of {pattern} is not JSON; {remedy}") from None
-        listed.append(("--stub", Stub(pattern, result=msgspec.json.decode(result))))
+        listed.append(("--stub", Stub(pattern, result=result)))
     listed += [("--fail", Stub(pattern, error="failed because of --fail")) for pattern in flags["fail"] or ()]
     stubs = Stubs()
     for flag, stub in listed:

@@ -171,6 +171,7 @@ BAD_INPUT = [
     (LOOP, (*ALL, "--fail", "each.a.0"), "--fail: no step matches 'each.a.0'; use one of each.a"),
     (LOOP, (*ALL, "--approve", "*", "--reject", "each.gate.1"), "no approval matches 'each.gate.1'"),
     (pod(), ("--stub", "a=text"), "--stub: the result of a is not JSON"),
+    (pod(), ("--stub", "a=1e999"), "--stub: the result of a is not JSON"),
     ([template({"name": "a", "job": {"queue": "q", "name": "mail"}})], (), "nothing can run the job q/mail; add --app"),
     ([template({"name": "a", "signal": {}}, step("b"))], ALL, "for a decision; add --approve a"),
     ([*pod(), resource("Queue", "flowtemplate-pipeline", paused=True)], ALL, "step a would never start"),
