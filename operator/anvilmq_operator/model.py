@@ -387,9 +387,10 @@ def effective(spec: BrokerSpec, defaults: BrokerDefaults, image: str, operator_n
             if (value := getattr(spec.pod_template, name)) is not None
         },
     )
-    storage, fallback = spec.storage, defaults.storage
+    storage = spec.storage
+    fallback = defaults.storage
     image = spec.image or default_image(defaults, image)
-    # The chart's default name is not published, so pulling it without a digest could run someone else's code.
+    # Never pull the chart's default image without a digest. It is not published, so someone else could own the name.
     is_local = image.partition(":")[0] == "anvilmq/broker" and "@" not in image
     return EffectiveBroker(
         spec=spec,

@@ -73,7 +73,9 @@ class PoolSpec(msgspec.Struct, frozen=True, rename="camel"):
         return self.runs_pods or self.reads_revisions
 
     def bound(self, taken: Collection[str] = ()) -> PoolSpec:
-        """Return the spec with each handler's queues listed, and without the `taken` queues of another runner.
+        """Return a copy of the spec in which every handler lists its queues explicitly.
+
+        The `taken` queues, which another runner serves, are removed. So is any handler that is left without a queue.
 
         Raises:
             Malformed: A handler names a queue that the pool does not have.

@@ -129,6 +129,7 @@ def _parse_seconds(text: str) -> float:
 
 
 def _parse_optional_seconds(text: str) -> float:
+    """Parse a number of seconds. An empty value gives 0, which turns the setting off."""
     return _parse_seconds(text) if text else 0
 
 

@@ -32,7 +32,10 @@ class StuckRun(NamedTuple):
 
 
 async def describe(brokers: Brokers, namespace: str, run_ids: Iterable[str]) -> dict[str, notice_bodies.Run]:
-    """Describe runs by ID. A notice must not wait for a broker, so this stops at the first call that fails."""
+    """Fetch the details of runs for a notice, by ID. Runs that no longer exist are left out.
+
+    A notice must not wait for a broker, so any other error ends the loop with the runs that were fetched so far.
+    """
     described = {}
     for run_id in run_ids:
         try:
@@ -45,6 +48,7 @@ async def describe(brokers: Brokers, namespace: str, run_ids: Iterable[str]) -> 
 
 
 async def _describe(brokers: Brokers, namespace: str, run_id: str) -> notice_bodies.Run:
+    """Describe a run, which is either a single job or a flow. A flow has the ID of its root job."""
     job = await _get_job(brokers, namespace, run_id)
     if not job.flow_id:
         return notice_bodies.describe_job(job)
@@ -56,7 +60,7 @@ async def _describe(brokers: Brokers, namespace: str, run_id: str) -> notice_bod
 async def find_stuck(brokers: Brokers, namespace: str, flow_runs: Mapping[str, model.Key]) -> dict[model.Key, StuckRun]:
     """Return a stuck run for each FlowRun or template that has one. Raises AnvilError or KubeError.
 
-    This starts from the queues, so it needs only one call while they are all served.
+    The search looks only at queues that have a blocked job or no worker, so a healthy namespace costs one call.
 
     Args:
         flow_runs: The FlowRuns by flow ID. Any other run belongs to its template, unless a scheduler started it.
@@ -65,20 +69,22 @@ async def find_stuck(brokers: Brokers, namespace: str, flow_runs: Mapping[str, m
     for queue in await _troubled_queues(brokers, namespace):
         jobs = await _oldest_jobs(brokers, namespace, queue)
         jobs = [job for job in jobs if job.flow_id and not job.scheduler]
-        templates = await _templates(brokers, namespace, {job.flow_id for job in jobs} - flow_runs.keys())
+        templates = await _template_keys_by_flow(brokers, namespace, {job.flow_id for job in jobs} - flow_runs.keys())
         for job in jobs:
             key = flow_runs.get(job.flow_id) or templates.get(job.flow_id)
             if key is not None and len(suspects) < _MAX_STUCK:
                 suspects.setdefault(key, job)
     stuck = {}
     for key, job in suspects.items():
-        cause = (await runs.inspect_job(brokers, namespace, job.job_id, ())).blocker
+        cause = (await runs.inspect_job(brokers, namespace, job.job_id, pooled=())).blocker
+        # An active suspect was reported as blocked by its worker. A waiting one counts only if it has no worker.
         if cause is not None and (cause.reason == Reason.NO_WORKER or job.state == types_pb2.JOB_STATE_ACTIVE):
             stuck[key] = StuckRun(job.flow_id, cause)
     return stuck
 
 
 async def _troubled_queues(brokers: Brokers, namespace: str) -> list[queue_service_pb2.Queue]:
+    """Return the first few queues that have a blocked job, or have waiting jobs and no worker."""
     request = queue_service_pb2.ListQueuesRequest(page_size=1_000, count_due_as_waiting=True)
     fetch = partial(brokers.call, namespace, "ListQueues", lambda admin: admin.list_queues(request))
     queues = [queue async for page in all_pages(request, fetch) for queue in page.queues]
@@ -90,7 +96,8 @@ def _is_unserved(queue: queue_service_pb2.Queue) -> bool:
 
 
 async def _oldest_jobs(brokers: Brokers, namespace: str, queue: queue_service_pb2.Queue) -> list[types_pb2.Job]:
-    """Return the oldest jobs of a queue that are blocked, or else those that are waiting."""
+    """Return a queue's oldest blocked jobs if it has any, and otherwise its oldest waiting jobs."""
+    # Blocked is not a state. A blocked job is an active job with a `blocked.reason`.
     state = types_pb2.JOB_STATE_ACTIVE if queue.blocked.job_id else types_pb2.JOB_STATE_WAITING
     request = job_service_pb2.ListJobsRequest(
         filter=job_service_pb2.JobFilter(queue=queue.queue, states=[state]),
@@ -102,7 +109,8 @@ async def _oldest_jobs(brokers: Brokers, namespace: str, queue: queue_service_pb
     return [job for job in page.jobs if job.blocked.reason or job.state == types_pb2.JOB_STATE_WAITING]
 
 
-async def _templates(brokers: Brokers, namespace: str, flow_ids: set[str]) -> dict[str, model.Key]:
+async def _template_keys_by_flow(brokers: Brokers, namespace: str, flow_ids: set[str]) -> dict[str, model.Key]:
+    """Map each flow ID to the key of its FlowTemplate. Flows without a template are left out."""
     if not flow_ids:
         return {}
     request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=flow_ids, include_source=True)

@@ -56,7 +56,11 @@ async def find(kube: Kube, settings: Settings, namespace: str) -> Receiver | Non
         raise Refused(f"cannot read Secret {SECRET}: {error.message[:500]}") from None
     if secret is None:
         directory = settings.notice_secret
-        return _parse(await asyncio.to_thread(_read, Path(directory)), "the chart's Secret") if directory else None
+        return (
+            _parse(await asyncio.to_thread(_read_mounted_secret, Path(directory)), "the chart's Secret")
+            if directory
+            else None
+        )
     values = {name: base64.b64decode(value) for name, value in (secret.get("data") or {}).items()}
     receiver = _parse(values, f"Secret {SECRET}")
     # The request uses this same parsed URL, so it cannot reach another host than the one that is checked.
@@ -71,12 +75,13 @@ class Sender:
 
     def __init__(self, clock: Clock, interval_s: float) -> None:
         self._clock = clock
+        # The interval between notices caps the pace, so that pacing cannot slow down a shorter interval.
         self._pace_ms = min(PACE_S, interval_s) * 1_000
         self._next_turn_ms: dict[URL, float] = {}
         self._paused_until_ms: dict[URL, float] = {}
 
     async def post(self, receiver: Receiver, body: Mapping[str, Any]) -> None:
-        """Send a notice. Raises Refused."""
+        """Send a notice, or raise Refused. After a response with Retry-After, later calls fail until that time."""
         await self._await_turn(receiver.url)
         if self._clock.monotonic_ms() < self._paused_until_ms.get(receiver.url, -math.inf):
             raise Refused("the receiver asked for a pause with Retry-After; the notice is sent when that ends")
@@ -88,7 +93,9 @@ class Sender:
         raise Refused(f"the receiver responded with status {status}{_remedy(status)}")
 
     async def _await_turn(self, url: URL) -> None:
+        """Reserve the next free time for a request to this URL, and sleep until then."""
         now_ms = self._clock.monotonic_ms()
+        # Drop the times that have passed, so that these maps do not grow forever.
         self._next_turn_ms = {other: at_ms for other, at_ms in self._next_turn_ms.items() if at_ms > now_ms}
         self._paused_until_ms = {other: at_ms for other, at_ms in self._paused_until_ms.items() if at_ms > now_ms}
         turn_ms = self._next_turn_ms.get(url, now_ms)
@@ -110,15 +117,16 @@ def _pause_s(retry_after: str, now_ms: int) -> float:
 
 
 def _remedy(status: int) -> str:
+    """Return advice to append to the error for an HTTP status of 300 or more."""
     if status < 400:
         return "; redirects are not followed"
     if status < 429:
         return "; check the url, authorization and format in its Secret"
-    return ""
+    return ""  # Throttling and server errors are not the Secret's fault.
 
 
 async def _post(receiver: Receiver, body: Mapping[str, Any]) -> tuple[int, str]:
-    """Return the status and the Retry-After header of the response. Raises Refused."""
+    """Post the body, and return the response's status and Retry-After header. Raises Refused if there is no response."""
     headers = {"Authorization": receiver.authorization} if receiver.authorization else {}
     try:
         async with (
@@ -129,11 +137,13 @@ async def _post(receiver: Receiver, body: Mapping[str, Any]) -> tuple[int, str]:
         ):
             return response.status, response.headers.get("Retry-After", "")
     except (aiohttp.ClientError, OSError, ValueError) as error:
+        # The error's own text can contain the secret URL, so describe it by its type.
         causes = (cause for kind, cause in _CAUSES if isinstance(error, kind))
         raise Refused(next(causes, f"the request failed with {type(error).__name__}")) from None
 
 
-def _read(directory: Path) -> dict[str, bytes]:
+def _read_mounted_secret(directory: Path) -> dict[str, bytes]:
+    """Return the values of the chart's Secret, which is mounted as one file per key. Raises Refused."""
     try:
         return {
             name: path.read_bytes()
@@ -145,6 +155,7 @@ def _read(directory: Path) -> dict[str, bytes]:
 
 
 def _parse(values: Mapping[str, bytes], source: str) -> Receiver:
+    """Build a Receiver from a Secret's values, or raise Refused. `source` names the Secret in errors."""
     try:
         body_format = Format(values.get("format", b"").decode("utf-8-sig").strip() or Format.JSON)
     except ValueError:
@@ -153,10 +164,12 @@ def _parse(values: Mapping[str, bytes], source: str) -> Receiver:
         url = URL(values.get("url", b"").decode("utf-8-sig").strip())
         authorization = values.get("authorization", b"").decode("utf-8-sig").strip()
         check_header("Authorization", authorization)
-        if url.scheme in ("http", "https") and url.host and url.port and not (authorization and url.user):
+        is_http_url = url.scheme in ("http", "https") and url.host and url.port
+        # A request cannot have both an Authorization header and credentials in its URL.
+        if is_http_url and not (authorization and url.user):
             return Receiver(url, authorization, body_format)
     except ValueError:
-        pass
+        pass  # Its message could reveal the Secret, so use the general one below.
     raise Refused(
         f"{source} must exist, and have an HTTP or HTTPS URL as its key url, and at most one line as authorization"
     )

@@ -43,7 +43,11 @@ _EXPANSION_UNSUPPORTED: Final = (
 
 
 async def reconcile(ctx: Context, key: model.Key) -> None:
-    """Create or update the Broker's objects and write its status. Raises KubeError or AnvilError."""
+    """Create or update the Broker's objects and write its status. Raises KubeError or AnvilError.
+
+    Brokers get a new default image a few at a time. One that cannot be reconciled is marked with `set_blocked`, so
+    that the others do not wait for it.
+    """
     with kube.broker_lane():
         resource = await observe.resource(ctx.kube, key)
         if resource is None:
@@ -85,14 +89,17 @@ async def handle_deleted(ctx: Context, namespace: str) -> None:
 
 
 async def _write(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> None:
+    """Add the upgrade records and the top-level reason to a status, and write it if it has changed."""
     status = broker_status.with_reason(ctx.upgrades.with_records(resource, status))
     if not definition.same(status, resource.status, times=True):
         await ctx.write_status(resource, status)
 
 
 def _effective(ctx: Context, spec: model.BrokerSpec) -> EffectiveBroker:
+    """Return the spec with the operator's defaults applied."""
     settings = ctx.settings
-    return model.effective(spec, settings.broker_defaults, settings.broker_image, settings.manager.partition("/")[0])
+    operator_namespace, _, _ = settings.manager.partition("/")
+    return model.effective(spec, settings.broker_defaults, settings.broker_image, operator_namespace)
 
 
 class _Reconciliation:
@@ -105,22 +112,26 @@ class _Reconciliation:
         self._namespace = resource.key.namespace
         self._stalled: Verdict | None = None
         self._rotating = False
-        self._upgrade_reason = conditions.reason_of(resource.status, Condition.UP_TO_DATE)
+        self._previous_upgrade_reason = conditions.reason_of(resource.status, Condition.UP_TO_DATE)
         self._connection_error = ""
         self._restore_held_at_ms = 0
         # Generate the tokens once, so that all passes use the same ones.
         self._fresh = t.NewTokens(secrets.token_urlsafe(32), secrets.token_urlsafe(32))
 
     async def run(self) -> None:
-        observed, acted = None, False
-        step = None
+        """Bring the Broker's objects in line with its spec, then report the result in its status."""
+        observed = None
+        step = None  # The image to use and the state of its upgrade. Only the first pass decides this.
+        acted = False
+        # Each pass reads the objects and changes them. The loop ends early when a pass changes nothing.
         for _ in range(MAX_PASSES):
             observed = await observe.broker(self._ctx.kube, self._resource, self._broker.spec)
             if (blocker := plan.blocked(observed)) is not None:
-                await self._blocked(blocker)
+                await self._report_blocked(blocker)
                 return
             if step is None:
                 step = await self._choose_image(observed)
+                # Choosing the image may have written the Broker's status.
                 observed = msgspec.structs.replace(observed, broker=self._resource)
             if step.is_backing_up and image_changes.has_backup_location(observed, self._broker.spec):
                 # Edits wait too, because a restart would end the backup, and they may need the new image.
@@ -134,12 +145,15 @@ class _Reconciliation:
                 break
         assert observed is not None
         assert step is not None
+        # The rest finds out how the broker is doing, for the status.
         self._ctx.upgrades.note_image(self._namespace, image_changes.current_image(observed))
         self._detect_stall(observed)
         await self._retry_pod_creation(observed)
         version = await self._fetch_version() if observed.serves else ""
         self._check_dashboard_options(version)
-        awaited = self._await_newer_broker() or (step.condition.message if step.is_backing_up else "")
+        awaited = self._replace_stall_with_upgrade_wait()
+        if not awaited and step.is_backing_up:
+            awaited = step.condition.message
         storage = await self._fetch_storage() if version and self._broker.spec.backup is not None else None
         reports = await replicas.reports(observed.replicas) if observed.deployment else ()
         outcome = Outcome(
@@ -158,7 +172,10 @@ class _Reconciliation:
         await self._finish(observed, broker_status.status(observed, self._broker, outcome, now), outcome)
 
     async def _choose_image(self, observed: plan.Observed) -> Step:
-        """Advance the Broker's upgrade, and treat it as if it were pinned to the image that it should have now."""
+        """Advance the Broker's upgrade, and put the image that it should have now into `self._broker`.
+
+        Brokers take turns to get a new default image. A turn succeeds when the restarted broker responds.
+        """
         ctx = self._ctx
         is_running = False
         if ctx.upgrades.awaits_result(self._namespace) and observed.is_rolled_out:
@@ -172,20 +189,25 @@ class _Reconciliation:
         return step
 
     async def _save_upgrade(self, step: Step) -> None:
-        """Record a turn or a backup before acting on it, so that a restart of the operator cannot lose it."""
+        """Write the upgrade's progress to the status before acting on it, so that it survives a restart of the operator."""
         ctx = self._ctx
         before = self._resource
-        if ctx.upgrades.with_records(before, dict(before.status)) == before.status:
+        is_already_saved = ctx.upgrades.with_records(before, dict(before.status)) == before.status
+        if is_already_saved:
             return
         status = view.with_conditions(before, (step.condition,), ctx.clock.wall_ms(), seen=False)
         status = ctx.upgrades.with_records(before, status)
         await ctx.write_status(before, status)
         self._resource = msgspec.structs.replace(before, status=status)
-        if not ctx.statuses.undeclared(model.BROKER):  # Otherwise, each reconciliation would repeat the Events.
+        # An outdated CRD drops the fields that it does not declare, so each reconciliation would repeat the Events.
+        if not ctx.statuses.undeclared(model.BROKER):
             await broker_events.post_upgrade(ctx.events, before, status, has_backups=bool(self._broker.spec.backup))
 
-    def _await_newer_broker(self) -> str:
-        """Describe a field that needs the coming upgrade, instead of stalling because of it."""
+    def _replace_stall_with_upgrade_wait(self) -> str:
+        """Clear a BrokerTooOld stall if an automatic upgrade is coming, and return a message that says so.
+
+        Otherwise, return "". In both cases, record whether the broker is too old, which gives its upgrade priority.
+        """
         is_too_old = self._stalled is not None and self._stalled.reason is Reason.BROKER_TOO_OLD
         self._ctx.upgrades.set_too_old(self._namespace, is_too_old=is_too_old)
         if not (is_too_old and self._ctx.upgrades.is_coming(self._namespace)):
@@ -368,7 +390,8 @@ class _Reconciliation:
             self._ctx.log.info("broker_silent", namespace=self._namespace, error=str(error))
             return None
 
-    async def _blocked(self, blocker: plan.Blocked) -> None:
+    async def _report_blocked(self, blocker: plan.Blocked) -> None:
+        """Report an existing object that is in the way. Stall if it is someone else's, or else wait for its deletion."""
         now = self._ctx.clock.wall_ms()
         self._ctx.upgrades.set_blocked(self._namespace)
         if blocker.conflict:
@@ -381,16 +404,19 @@ class _Reconciliation:
             await _write(self._ctx, self._resource, broker_status.provisioning(self._resource, blocker.message, now))
 
     async def _finish(self, observed: plan.Observed, status: dict[str, Any], outcome: Outcome) -> None:
+        """Write the status, post Events, and schedule another reconciliation if the Broker has not converged."""
         await _write(self._ctx, self._resource, status)
         await broker_events.post_changes(self._ctx.events, self._resource, status)
-        if self._upgrade_reason not in ("", conditions.reason_of(status, Condition.UP_TO_DATE)):
+        upgrade_reason = conditions.reason_of(status, Condition.UP_TO_DATE)
+        if self._previous_upgrade_reason and upgrade_reason != self._previous_upgrade_reason:
             # A rolling upgrade leaves the Broker ready, so nothing else would recheck the resources that wait for it.
             self._ctx.queue.add(model.Key(RESYNC, self._namespace, ""))
         if conditions.reason_of(status, Condition.READY) == Reason.MIGRATING:
             self._ctx.queue.add(self._resource.key, MIGRATION_POLL_S)
         has_no_leader = observed.serves and outcome.reports and "leader" not in status
         is_retrying = conditions.reason_of(status, Condition.STALLED) in _RETRIED_STALLS
-        if outcome.acted or (observed.serves and not outcome.version) or has_no_leader or is_retrying:
+        is_unreachable = observed.serves and not outcome.version
+        if outcome.acted or is_unreachable or has_no_leader or is_retrying:
             # Back off, because another controller that undoes our changes could cause a constant stream of writes.
             self._requeue_with_backoff(self._ctx.settings.poll_seconds)
             return
@@ -398,8 +424,8 @@ class _Reconciliation:
         # Pods, claims and Events are not watched, so poll for the cause while a starting pod is not ready.
         is_starting = not observed.serves and conditions.is_true(status, Condition.RECONCILING)
         is_changing = conditions.reason_of(status, Condition.RECONCILING) in (Reason.MIGRATING, Reason.ROLLING_OUT)
-        # A leader hands over some time after its pod is deleted, without any change to the Deployment.
         is_waiting = outcome.rotating or outcome.restore_held_at_ms
+        # A leader hands over some time after its pod is deleted, without any change to the Deployment.
         if is_waiting or is_starting or is_changing or any(map(pods.is_deleting, observed.replicas)):
             self._ctx.queue.add(self._resource.key, self._ctx.settings.poll_seconds)
 

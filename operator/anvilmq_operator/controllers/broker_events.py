@@ -14,7 +14,8 @@ from anvilmq_operator.reasons import Condition, Reason, Status
 async def post_changes(events: Events, broker: model.Resource, status: Mapping[str, Any]) -> None:
     """Compare the new status with the Broker's previous one, and post an Event for each notable change."""
     previous = broker.status
-    old_size, size = (item.get("storage", {}).get("capacity") for item in (previous, status))
+    old_size = previous.get("storage", {}).get("capacity")
+    size = status.get("storage", {}).get("capacity")
     if old_size and size and drift.quantity(size) > drift.quantity(old_size):
         await events.post(broker, "Resized", f"the volume was expanded to {size}")
 
@@ -26,7 +27,8 @@ async def post_changes(events: Events, broker: model.Resource, status: Mapping[s
     if "leader" in status and status["epoch"] != previous.get("epoch"):
         await events.post(broker, "LeaderElected", f"{status['leader']} is the leader in epoch {status['epoch']}")
 
-    old_database, database = (conditions.find(item, Condition.DATABASE_AVAILABLE) for item in (previous, status))
+    old_database = conditions.find(previous, Condition.DATABASE_AVAILABLE)
+    database = conditions.find(status, Condition.DATABASE_AVAILABLE)
     if database and database["reason"] != old_database.get("reason"):
         if database["status"] == Status.FALSE:
             await events.post(broker, "DatabaseUnavailable", database["message"], warning=True)
@@ -41,15 +43,22 @@ async def post_changes(events: Events, broker: model.Resource, status: Mapping[s
 
 
 async def post_upgrade(events: Events, broker: model.Resource, status: Mapping[str, Any], *, has_backups: bool) -> None:
-    """Post an Event for a failed turn, and for the result of the backup before a change of the image."""
+    """Post an Event if the upgrade has just failed, and one if the backup before an image change has just ended.
+
+    `status` is the new status, and `broker.status` is the previous one.
+    """
     condition = conditions.find(status, Condition.UP_TO_DATE)
     had_failed = conditions.reason_of(broker.status, Condition.UP_TO_DATE) == Reason.UPGRADE_FAILED
     if condition["reason"] == Reason.UPGRADE_FAILED and not had_failed:
         await events.post(broker, Reason.UPGRADE_FAILED, condition["message"], warning=True)
 
-    change = next(iter(status.get("imageChanges", ())), None)
-    if change is None or "applied" in change or change in broker.status.get("imageChanges", ()) or not has_backups:
+    change = next(iter(status.get("imageChanges", ())), None)  # The newest change is first.
+    if change is None or not has_backups:
         return
+    is_already_reported = "applied" in change or change in broker.status.get("imageChanges", ())
+    if is_already_reported:
+        return
+    # A change has neither of these keys while its backup is in progress.
     if "backup" in change:
         await events.post(broker, "BackedUp", f"made the backup {change['backup']} before changing the image")
     elif "message" in change:

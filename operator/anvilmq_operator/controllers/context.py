@@ -86,24 +86,30 @@ class Context:
         elif key.kind == model.BROKER:
             self.upgrades.observe(resource)
         before = self.registry.brokers.get(key.namespace)
-        if not self.registry.remember(resource):
+        affects_dependents = self.registry.remember(resource)  # True only for a FlowTemplate or Broker that changed.
+        if not affects_dependents:
             return
         if key.kind == model.FLOW_TEMPLATE:
             self.queue_dependents(key)
             return
+        # The resource is a Broker.
         after = self.registry.brokers[key.namespace]
         for kind in _NOTICE_FEATURES:
             was_missing = before is not None and self.misses_failed_runs(kind, before)
             if self.misses_failed_runs(kind, after) != was_missing:
                 for entry in self.registry.of(key.namespace, kind):
                     self.queue.add(entry.key)  # Its warning about notices has changed.
-        if after.state is not (before.state if before else BrokerState.MISSING):
+        previous_state = before.state if before else BrokerState.MISSING
+        if after.state is not previous_state:
             # Recheck the namespace's other resources. They are sent to the broker if it became ready, and are otherwise
             # marked as waiting.
             self.queue.add(model.Key(RESYNC, key.namespace, ""))
 
     def misses_failed_runs(self, kind: str, broker: BrokerView) -> bool:
-        """Return whether notices are on, but the broker is too old to count the failed runs of templates or schedulers."""
+        """Return whether notices will miss failed runs of this kind, because the broker is too old to count them.
+
+        This is False if notices are off, or if the broker is about to be upgraded.
+        """
         return self.notices.is_enabled and broker.lacks(_NOTICE_FEATURES[kind]) and not broker.awaits_upgrade
 
     def queue_dependents(self, template: model.Key) -> None:
@@ -115,6 +121,7 @@ class Context:
             self.queue.add(key)
 
     def _queue_now(self, key: model.Key) -> None:
+        """Queue a key. Unlike `self.queue.add`, this can be passed as a callback before `queue` is assigned."""
         self.queue.add(key)
 
     async def broker(self, namespace: str) -> BrokerView:
@@ -123,17 +130,20 @@ class Context:
         return msgspec.structs.replace(known, awaits_upgrade=self.upgrades.is_coming(namespace))
 
     async def _find_broker(self, namespace: str) -> BrokerView:
+        """Return the cached Broker. If there is none, ask the API server, unless it was asked recently."""
         async with self._lookup_locks[namespace]:
             known = self.registry.brokers.get(namespace)
             if known is not None and known.state is not BrokerState.MISSING:
                 return known
             now = self.clock.monotonic_ms()
-            if now - self._checked_ms.get(namespace, -BROKER_LOOKUP_INTERVAL_MS) >= BROKER_LOOKUP_INTERVAL_MS:
+            # The default makes a namespace's first lookup due at once.
+            checked_ms = self._checked_ms.get(namespace, -BROKER_LOOKUP_INTERVAL_MS)
+            if now - checked_ms >= BROKER_LOOKUP_INTERVAL_MS:
                 with kube.broker_lane():
                     resource = await observe.resource(self.kube, broker_key(namespace))
                 self._checked_ms[namespace] = now
                 if resource is None:
-                    self.registry.forget_broker(namespace)
+                    self.registry.forget_broker(namespace)  # This caches a view whose state is MISSING.
                 else:
                     self.remember(resource)
             return self.registry.brokers[namespace]

@@ -88,7 +88,7 @@ async def remove(ctx: Context, key: model.Key) -> None:
 
 
 async def delete_or_release(ctx: Context, key: model.Key, name: str, owner: types_pb2.Owner) -> None:
-    """Delete the definition if it exists, or clear its owner if the policy is Retain. Raises AnvilError."""
+    """Delete the definition if it exists, or only clear its owner if the policy is Retain. Raises AnvilError."""
     namespace = key.namespace
     if owner.retain:
         release = system_service_pb2.ReleaseDefinitionRequest(type=definitions.TYPES[key.kind], name=name, owner=owner)
@@ -101,8 +101,10 @@ async def delete_or_release(ctx: Context, key: model.Key, name: str, owner: type
 
 async def _send(kind: Kind) -> dict[str, Any] | None:
     """Send the definition and return the new status, or None to leave the status unchanged."""
-    key, sent = kind.resource.key, kind.ctx.registry.sent
-    # This is noted first, so that a template which changes during the call can take it back.
+    key = kind.resource.key
+    sent = kind.ctx.registry.sent
+    # Mark it as sent before the call. If a template that it uses changes meanwhile, `queue_dependents` removes the
+    # mark, and the definition is sent again.
     sent.add(key)
     status = None
     try:
@@ -114,7 +116,12 @@ async def _send(kind: Kind) -> dict[str, Any] | None:
 
 
 async def _upsert(kind: Kind) -> dict[str, Any] | None:
-    ctx, resource = kind.ctx, kind.resource
+    """Validate a definition's handlers, store it in the broker, and give the handlers to the runner.
+
+    Return the resulting status, whether it reports success or failure, or None to leave the status unchanged.
+    """
+    ctx = kind.ctx
+    resource = kind.resource
     now = ctx.clock.wall_ms()
     try:
         invalid, denial = await ctx.managed_pools.check(resource)
@@ -135,7 +142,7 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
         return _rejected(kind, kind.verdict(error))
     ctx.reset_resync_backoff(resource.key.namespace)
     if outcome == types_pb2.UPSERT_OUTCOME_STALE_GENERATION:
-        return None
+        return None  # The broker already has a newer generation.
     ctx.registry.rejected.pop(resource.key, None)
     if (problem := await _publish_handlers(ctx, resource)) is not None:
         return plan.failed(resource, problem, now)
@@ -176,15 +183,19 @@ async def _release_from_other_namespace(ctx: Context, resource: model.Resource) 
 
 
 def _rejected(kind: Kind, verdict: Verdict) -> dict[str, Any] | None:
-    ctx, resource = kind.ctx, kind.resource
+    """Handle a definition that could not be stored. Return its new status, or None to leave the status unchanged."""
+    ctx = kind.ctx
+    resource = kind.resource
     now = ctx.clock.wall_ms()
     if verdict.is_final:
         if plan.is_lasting(resource, verdict):
+            # Remember the rejection, so that resyncs do not repeat the same request.
             ctx.registry.rejected[resource.key] = plan.rejection(resource, kind.broker)
         return plan.failed(resource, verdict, now)
     if verdict.reason in kind.resync_reasons:
         # Schedule one retry for the whole namespace instead of one per waiting resource.
         ctx.retry_resync(resource.key.namespace)
+    # A nested template that does not exist is not an outage, so report it even if the definition was applied before.
     if verdict.reason is Reason.TEMPLATE_NOT_READY and ctx.registry.lacks_inner_template(resource.key):
         return plan.failed(resource, verdict, now)
     # A definition that is already applied stays Ready during a broker outage.

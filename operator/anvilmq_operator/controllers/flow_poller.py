@@ -146,12 +146,18 @@ class FlowPoller:
     async def _fetch_steps(
         self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float, *, in_turn: bool
     ) -> None:
-        """Fetch the steps of a graph that has finished, or whose turn it is and whose steps may have changed."""
+        """Refresh the cached steps of a graph, unless they are recent and the flow's counts have not changed.
+
+        One poll inspects a limited number of flows, and `in_turn` says whether this is one of them. A finished flow
+        is fetched regardless.
+        """
         if summary is None or not summary.is_graph:
             return
         known = self._graphs.get(entry.key)
         is_current = known and known.counts == summary.counts and now - known.fetched_ms < SLOW_POLL_INTERVAL_MS
-        if is_current or not (in_turn or run.is_terminal(summary.state)):
+        if is_current:
+            return
+        if not in_turn and not run.is_terminal(summary.state):
             return
         request = flow_service_pb2.GetFlowRequest(job_id=entry.flow_id, depth=2, max_children=steps.MAX_STEPS)
         try:
@@ -165,6 +171,7 @@ class FlowPoller:
         self._graphs[entry.key] = _Graph(flow.counts, now, latest, warnings, slot_wait, is_reported)
 
     def _name_of_run(self, namespace: str, flow_id: str) -> str:
+        """Return "FlowRun NAME" for the FlowRun that started a flow, or "" if there is none."""
         for entry in self._ctx.registry.of(namespace, model.FLOW_RUN):
             if flow_id and entry.flow_id == flow_id:
                 return f"FlowRun {entry.key.name}"

@@ -76,10 +76,17 @@ class ManagedPools:
         return await self._check(resource.key, _handlers(resource))
 
     async def _check(self, key: model.Key, handlers: list[Manifest]) -> tuple[Verdict | None, str]:
-        denial = warning = ""
+        """Validate the URLs of HTTP handlers, and create each handler's pod as a dry run. Raises KubeError.
+
+        Return a verdict and "" if a handler is invalid. Otherwise, return None and the message of an admission denial,
+        which is "" if there was none. A denial does not make the handler invalid, because the policy can change.
+        """
+        denial = ""  # The cluster refused a pod as the user wrote it.
+        warning = ""  # It refused a pod with made-up values for its references, so real pods may still be accepted.
         if handlers and not self._settings.runs_handlers:
             return Verdict(Reason.HANDLERS_DISABLED, _DISABLED), ""
         for handler in (model.parse(item, Handler) for item in handlers):
+            # A template's handlers are named TEMPLATE/STEP. A scheduler's handler has no step.
             _, _, step = handler.name.partition("/")
             form = "http.url" if handler.http else "pod"
             field = f"the {form} of step {step}" if step else f"spec.jobTemplate.{form}"
@@ -88,7 +95,7 @@ class ManagedPools:
                     if handler.http.url_from is None:
                         check_url(handler.http.url)
                     continue
-                sample = attempt.sample_pod(Pool(key.namespace, MANAGED_POOL, ""), handler)
+                sample = attempt.sample_pod(Pool(key.namespace, MANAGED_POOL, uid=""), handler)
                 if (volume := handler.workspace) is not None:
                     # Without a size, an outer template chooses the access mode.
                     is_shared = volume.access_mode == workspace.SHARED or not volume.size
@@ -179,6 +186,7 @@ class ManagedPools:
         return await self._write(namespace, changes, existing)
 
     async def _repeat_dry_runs(self, namespace: str, handlers: list[Manifest]) -> None:
+        """Check the pods of applied resources again if they were denied, or if their last check is old."""
         by_uid = defaultdict(list)
         for item in handlers:
             if PLACEHOLDER not in item["name"]:
@@ -190,6 +198,16 @@ class ManagedPools:
                 await self._check(entry.key, by_uid[entry.uid])
 
     async def _write(self, namespace: str, changes: Changes, existing: set[str] | None = None) -> list[Manifest]:
+        """Apply changes to the managed pool, and return its handlers. An empty pool is deleted.
+
+        Args:
+            changes: The new handlers of each resource, which replace its previous ones.
+            existing: The UIDs and handler names of all the namespace's schedulers and templates. If it is given, the
+                handlers of deleted resources are removed too.
+
+        Raises:
+            PoolTaken: There are handlers to write, but a user's pool has the managed pool's name.
+        """
         live = await self._kube.find(model.WORKER_POOL, namespace, MANAGED_POOL)
         if live is not None and live["metadata"].get("labels", {}).get(n.MANAGED_BY) != n.MANAGER:
             if any(changes.values()):
@@ -200,11 +218,11 @@ class ManagedPools:
         reads_revisions = bool(live and live["spec"].get("readsRevisions")) or any(
             entry.pins_runs for entry in self._registry.of(namespace, model.FLOW_TEMPLATE)
         )
-        # A runner with access to Kubernetes handles the removed steps of a template for as long as it serves its queue.
-        has_access = reads_revisions or any("pod" in item for item in before)
-        handlers = await self._merge(namespace, before, changes, existing, has_access=has_access)
-        # Cancel first, so that the next sync repeats a cancellation that the operator did not live to send.
-        handlers += await self._cancel_removed(namespace, before, handlers, has_access=has_access)
+        # A runner that can call Kubernetes deals with the jobs of a removed step itself, while it serves their queue.
+        has_kube_access = reads_revisions or any("pod" in item for item in before)
+        handlers = await self._merge(namespace, before, changes, existing, has_kube_access=has_kube_access)
+        # Cancel before writing the pool, so that the next sync repeats the cancellation if the operator crashes.
+        handlers += await self._cancel_removed(namespace, before, handlers, has_kube_access=has_kube_access)
         handlers.sort(key=lambda item: item["name"])
         if not handlers:
             if live is not None:
@@ -213,6 +231,7 @@ class ManagedPools:
         manifest = self._render(namespace, handlers)
         if reads_revisions:
             manifest["spec"]["readsRevisions"] = True
+        # Track which resources the pool is known to match. With `existing`, `changes` has all of them.
         matched = self._matched(namespace, live) if existing is None else set()
         if live is None or handlers != before or drift.differs(manifest, live):
             live = await self._kube.apply(manifest)
@@ -221,48 +240,71 @@ class ManagedPools:
         return handlers
 
     async def _merge(
-        self, namespace: str, before: list[Manifest], changes: Changes, existing: set[str] | None, *, has_access: bool
+        self,
+        namespace: str,
+        before: list[Manifest],
+        changes: Changes,
+        existing: set[str] | None,
+        *,
+        has_kube_access: bool,
     ) -> list[Manifest]:
-        """Return the pool's handlers after the changes, without those of resources that no longer exist."""
-        handlers = [
-            item
-            for item in before
-            if (item["owner"]["kind"], item["owner"]["name"]) not in changes
-            and (existing is None or existing & {item["owner"]["uid"], item["name"]})
-        ]
+        """Return the pool's handlers with those of each resource in `changes` replaced.
+
+        If `existing` is given, any other handler stays only if its owner's UID or its own name is in that set.
+        """
+        handlers = []
+        for item in before:
+            owner = item["owner"]
+            if (owner["kind"], owner["name"]) in changes:
+                continue
+            if existing is None or owner["uid"] in existing or item["name"] in existing:
+                handlers.append(item)
         for (kind, name), current in changes.items():
             handlers += current
-            if has_access and kind == model.FLOW_TEMPLATE:
+            if has_kube_access and kind == model.FLOW_TEMPLATE:
+                # The template's active runs may still need handlers that the edit has removed.
                 handlers += await self._placeholders(namespace, name, before, current)
         return handlers
 
     async def _cancel_removed(
-        self, namespace: str, before: list[Manifest], handlers: list[Manifest], *, has_access: bool
+        self, namespace: str, before: list[Manifest], handlers: list[Manifest], *, has_kube_access: bool
     ) -> list[Manifest]:
-        """Cancel the jobs of removed handlers, unless the runner will still take them and report the removal.
+        """Cancel the jobs of the handlers that are in `before` but not in `handlers`.
 
-        Returns a placeholder for each queue whose clean-up is unfinished. It makes the next sync try again, even after a
-        restart of the operator.
+        Return a placeholder handler for each queue whose cancellation is unfinished. It never runs, but its presence
+        in the pool makes the next sync try again, even after a restart of the operator.
         """
-        names, queues = {item["name"] for item in handlers}, {item["queues"][0] for item in handlers}
+        names = {item["name"] for item in handlers}
+        # Each handler has exactly one queue, which it shares only with the other handlers of its resource.
+        queues = {item["queues"][0] for item in handlers}
         removed = [item for item in before if item["name"] not in names]
         placeholders = []
-        for item in {item["queues"][0]: item for item in removed if item["queues"][0] not in queues}.values():
+        # A queue that has lost all of its handlers is cleaned up once, using any one of them.
+        abandoned_queues = {item["queues"][0]: item for item in removed if item["queues"][0] not in queues}
+        for item in abandoned_queues.values():
             is_done = await self._removed_handlers.clean_up(namespace, item)
             if not is_done:
                 owner = item["owner"]
                 placeholders.append(item | {"name": f"{owner['name']}{PLACEHOLDER}removed-{owner['kind'].lower()}"})
-        for item in (item for item in removed if item["queues"][0] in queues and not has_access):
-            await self._removed_handlers.cancel_step_jobs(namespace, item)
+        # In a queue that is still served, a runner that can call Kubernetes deals with a removed step's jobs itself.
+        if not has_kube_access:
+            for item in removed:
+                if item["queues"][0] in queues:
+                    await self._removed_handlers.cancel_step_jobs(namespace, item)
         return placeholders
 
     async def _placeholders(
         self, namespace: str, template: str, before: list[Manifest], current: list[Manifest]
     ) -> list[Manifest]:
-        """Keep one old handler for each thing that only a template's active runs still need from the runner."""
-        queue, _ = inline.step_target(template, "")
+        """Return renamed copies of a template's old handlers, so that the runner can finish the template's active runs.
+
+        The runner's permissions and mounted Secrets follow from its handlers. One copy is kept for each such need that
+        the `current` handlers no longer have. The copies never run.
+        """
+        queue, _ = inline.step_target(template, step="")  # All of a template's steps share this queue.
         covered = set(map(_needs, current))
         old = {_needs(item): item for item in before if item["queues"] == [queue] and _needs(item) not in covered}
+        # No copy is needed if the template has no active runs. If the broker cannot say, assume that it has some.
         with contextlib.suppress(errors.AnvilError):
             if old and not (await self._brokers.template(namespace, template)).HasField("runs"):
                 return []

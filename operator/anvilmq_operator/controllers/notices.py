@@ -65,6 +65,7 @@ class _Namespace:
     lacks_receiver: bool = False
 
     def find(self, key: model.Key, uid: str) -> _Followed | None:
+        """Return the followed resource, or None if there is none with this key and UID."""
         followed = self.resources.get(key)
         return followed if followed is not None and followed.subject.uid == uid else None
 
@@ -83,9 +84,12 @@ class Notices:
         self.is_enabled = bool(settings.notice_secret or settings.notice_hosts)
 
     def observe(self, resource: model.Resource) -> None:
-        """Record a resource's current state."""
+        """Record a resource's current state, and update the notices that are pending for it."""
         key = resource.key
-        if key.kind not in _KINDS or not (self.is_enabled or key.kind == model.BROKER):
+        if key.kind not in _KINDS:
+            return
+        # Brokers are followed even when notices are off, so that a request for a test notice gets an error.
+        if not self.is_enabled and key.kind != model.BROKER:
             return
         state = self._namespaces[key.namespace]
         followed = state.find(key, resource.uid)
@@ -95,8 +99,8 @@ class Notices:
             state.resources[key] = followed
         followed.subject = replace(followed.subject, reading=notice_subjects.read(resource))
         if followed.record.count is None and not followed.subject.reading.has_finished_runs:
-            _assume_count(followed, 0)
-        self._examine(state, followed)
+            _set_failure_baseline(followed, 0)  # No run has finished yet, so every failure will be new.
+        self._update_pending(state, followed)
 
     def observe_runs(self, key: model.Key, definition: system_service_pb2.Definition) -> None:
         """Record the broker's count of the failed runs of a scheduler or template."""
@@ -105,10 +109,11 @@ class Notices:
         if state is None or followed is None:
             return
         followed.subject = notice_subjects.with_failures(followed.subject, definition)
-        self._examine(state, followed)
+        self._update_pending(state, followed)
         if (key, Topic.FAILED_RUNS) not in state.pending:
+            # There is nothing to report, so the next notice counts only the failures after this point.
             failure = followed.subject.other_failure
-            _assume_count(followed, failure.count if failure else 0)
+            _set_failure_baseline(followed, failure.count if failure else 0)
 
     def forget(self, key: model.Key, uid: str) -> None:
         """Stop following a deleted resource."""
@@ -117,7 +122,7 @@ class Notices:
             del state.resources[key]
 
     def is_pending(self, key: model.Key) -> bool:
-        """Return whether a notice about this resource's failed run has yet to be sent."""
+        """Return whether a notice about this resource's failed run is waiting to be sent, and has a receiver to go to."""
         state = self._namespaces.get(key.namespace)
         return state is not None and (key, Topic.FAILED_RUNS) in state.pending and not state.lacks_receiver
 
@@ -138,21 +143,25 @@ class Notices:
         if self._clock.monotonic_ms() < state.next_request_ms:
             return
         await self._find_stuck_runs(namespace, state)
+        # Give up on old changes of deleted resources.
         for (key, topic), change in list(state.pending.items()):
             if key not in state.resources and self._clock.wall_ms() - change.at_ms > plan.MAX_AGE_MS:
                 del state.pending[key, topic]
         for followed in state.resources.values():
-            self._examine(state, followed)
+            self._update_pending(state, followed)
         if state.pending:
             await self._deliver(namespace, state)
         elif state.refusals or not state.resources:
-            self._set_error(namespace, state, "")
+            self._set_error(namespace, state, error="")  # Nothing is left to send, so clear any earlier failure.
         await self._save(state)
         if not (state.resources or state.pending):
             del self._namespaces[namespace]
 
     async def _find_stuck_runs(self, namespace: str, state: _Namespace) -> None:
-        """Update the stuck run of each template and FlowRun. A scheduler's conditions already show its own."""
+        """Ask a healthy broker which templates and FlowRuns have a stuck run, at most once per notice interval.
+
+        Schedulers are left out, because their conditions already report stuck runs.
+        """
         broker = state.resources.get(_broker_key(namespace))
         is_up = broker is not None and broker.subject.reading.health is Health.HEALTHY
         if not is_up or self._clock.monotonic_ms() < state.next_search_ms:
@@ -172,8 +181,8 @@ class Notices:
             stuck = _stuck_problem(stuck_runs.get(subject.key), subject.stuck, self._clock.wall_ms())
             followed.subject = replace(subject, stuck=stuck, is_stuck_known=True)
 
-    def _examine(self, state: _Namespace, followed: _Followed) -> None:
-        """Bring the pending changes of a resource up to date."""
+    def _update_pending(self, state: _Namespace, followed: _Followed) -> None:
+        """Compare a resource with what was last reported about it, and update its unsent change for each topic."""
         subject = followed.subject
         broker = state.resources.get(_broker_key(subject.key.namespace))
         situation = plan.Situation(
@@ -191,9 +200,14 @@ class Notices:
             if change is not None:
                 state.pending[subject.key, topic] = change
             elif earlier is not None and (earlier.reason == plan.RECOVERED or earlier.is_repeat):
-                del state.pending[subject.key, topic]  # It is no longer true.
+                # An unsent recovery or reminder is no longer true. An unsent problem stays, because it did happen.
+                del state.pending[subject.key, topic]
 
     async def _deliver(self, namespace: str, state: _Namespace) -> None:
+        """Post the pending changes as one notice, and record them as reported. After an error, keep them and back off.
+
+        If there is no receiver, the changes are dropped without being recorded. That is an error only for a test notice.
+        """
         changes = notice_bodies.by_priority(state.pending.values())
         error = ""
         receiver = None
@@ -207,6 +221,7 @@ class Notices:
             error = str(refusal)
         state.lacks_receiver = receiver is None and error in ("", _NO_RECEIVER)
         self._set_error(namespace, state, error)
+        # The interval doubles with each consecutive failure after the first.
         factor = min(2 ** max(0, state.refusals - 1), _MAX_BACKOFF)
         state.next_request_ms = self._clock.monotonic_ms() + self._settings.notice_interval_seconds * 1_000 * factor
         if error:
@@ -220,9 +235,10 @@ class Notices:
                 del state.pending[subject.key, change.topic]
             if followed is not None and receiver is not None:
                 followed.record = replace(followed.record, **change.updates)
-                self._examine(state, followed)
+                self._update_pending(state, followed)
 
     async def _post(self, namespace: str, receiver: receivers.Receiver, changes: list[Change]) -> None:
+        """Build the notice, with the details of the runs that it lists, and send it. Raises Refused."""
         settings = self._settings
         run_ids = [change.run_id for change in changes[: notice_bodies.MAX_LISTED] if change.run_id]
         notice = notice_bodies.Notice(
@@ -237,7 +253,9 @@ class Notices:
         self._telemetry.notices.labels("sent").inc()
 
     def _set_error(self, namespace: str, state: _Namespace, error: str) -> None:
+        """Record a failure to send in the metrics, the log and the Broker's record. An empty `error` clears it."""
         state.refusals = state.refusals + 1 if error else 0
+        # This is set even without an error, because removing a series that does not exist can raise KeyError.
         self._telemetry.notices_failing.labels(namespace).set(1)
         if error:
             self._telemetry.notices.labels("refused").inc()
@@ -249,30 +267,38 @@ class Notices:
             broker.record = replace(broker.record, error=error)
 
     async def _save(self, state: _Namespace) -> None:
+        """Write each changed record to its resource's `status.notice`. After a temporary error, the rest wait."""
         unsaved = [followed for followed in state.resources.values() if followed.record != followed.saved]
-        # Recoveries are saved first, because an outdated record of a problem would hide its return.
+        # Records without problems go first. If a recovery were lost, the problem's return would look already reported.
         for followed in sorted(unsaved, key=lambda one: bool(one.record.reasons)):
             key = followed.subject.key
             record = followed.record
-            # An empty value removes the field.
+            # This is a merge patch, so the saved fields that the new record lacks are set to None to remove them.
             fields = dict.fromkeys(msgspec.to_builtins(followed.saved)) | msgspec.to_builtins(record)
             try:
                 await self._kube.save_notice(key, followed.subject.uid, fields)
             except KubeError as error:
-                if not (error.is_not_found or error.is_conflict or error.is_invalid):
+                is_permanent = error.is_not_found or error.is_conflict or error.is_invalid
+                if not is_permanent:
                     log.warning("notice_not_recorded", namespace=key.namespace, name=key.name, error=str(error))
                     return
             followed.saved = record
 
 
-def _assume_count(followed: _Followed, count: int) -> None:
-    """Set the count after which failures are news. That alone is not worth a write of the status."""
+def _set_failure_baseline(followed: _Followed, count: int) -> None:
+    """Set the number of failed runs that the next notice leaves out of its count.
+
+    `saved` gets the number too, so that this change alone does not cause a write of the status.
+    """
     followed.record = replace(followed.record, count=count)
     followed.saved = replace(followed.saved, count=count)
 
 
 def _stuck_problem(run: notice_runs.StuckRun | None, previous: Problem | None, now_ms: int) -> Problem | None:
-    """Describe a stuck run. The settling time starts again with each run, so a slow queue is not reported."""
+    """Describe a stuck run as a Problem, which is reported only once it has lasted for some time.
+
+    That time restarts when a different run is stuck, so a queue that is slow but moving is not reported.
+    """
     if run is None:
         return None
     since_ms = previous.since_ms if previous is not None and previous.run_id == run.flow_id else now_ms

@@ -94,12 +94,16 @@ class PoolController:
         except model.Malformed as error:
             problem = Verdict(Reason.INVALID_SPEC, str(error))
         except _NameConflict as error:
-            deployment, problem = None, Verdict(Reason.NAME_CONFLICT, str(error))
+            deployment = None
+            problem = Verdict(Reason.NAME_CONFLICT, str(error))
         except KubeError as error:
-            if not (error.is_invalid or error.is_denied or "typed patch" in error.message):
+            # Server-side apply reports a field that does not fit the schema as a status 500 with this text.
+            violates_schema = "typed patch" in error.message
+            if not (error.is_invalid or error.is_denied or violates_schema):
                 raise
             problem = Verdict(Reason.REQUEST_DENIED if error.is_denied else Reason.INVALID_SPEC, error.message)
         if problem is None and deployment is None:
+            # `_apply` creates nothing until the broker's Secret exists.
             problem = Verdict(Reason.BROKER_NOT_READY, f"Secret {n.BINDING} does not exist yet")
         elif problem is None and deployment is not None:
             problem, waiting_for = await self._inspect_workers(key, deployment)
@@ -151,15 +155,18 @@ class PoolController:
         return state.scaler.replicas(state.spec, state.demand, self._ctx.clock.monotonic_ms())
 
     async def _read_demand(self, state: _State) -> None:
-        ctx, namespace = self._ctx, state.pool.namespace
+        """Set `state.reading` to the pool's demand, to a Verdict that says why it is unknown, or to None if unneeded."""
+        ctx = self._ctx
+        namespace = state.pool.namespace
         broker = ctx.registry.brokers.get(namespace) or await ctx.broker(namespace)
         if (obstacle := view.broker_obstacle(broker)) is not None:
-            if obstacle[0] is Reason.BROKER_MISSING:
+            reason, message = obstacle
+            if reason is Reason.BROKER_MISSING:
                 ctx.needs_broker(namespace)
-            state.reading = Verdict(*obstacle)
+            state.reading = Verdict(reason, message)
             return
         if state.spec.replicas.is_fixed and state.spec.handlers and state.pool.is_managed(state.spec.handlers):
-            # This would take one call for each of the namespace's schedulers and templates.
+            # The operator's own pool does not scale, and its demand would take a call per scheduler and template.
             state.reading = None
             return
 
@@ -251,9 +258,9 @@ class PoolController:
                 await self._ctx.kube.delete(kind, pool.namespace, live["metadata"]["name"], live["metadata"]["uid"])
 
     async def _check_templates(self, resource: model.Resource, state: _State) -> Verdict | None:
-        """Validate the pod templates. The other handlers keep working while one of them is invalid.
+        """Dry-run the pod templates that have not passed yet, and return one verdict for all that are invalid.
 
-        A managed handler is validated with its own resource instead.
+        A handler with an owner is skipped, because it is validated with its JobScheduler or FlowTemplate.
         """
         handlers = {
             handler.name: handler for handler in state.spec.handlers if handler.pod is not None and not handler.owner
@@ -268,6 +275,7 @@ class PoolController:
         return Verdict(Reason.INVALID_TEMPLATE, summary) if invalid else None
 
     async def _template_error(self, resource: model.Resource, pool: Pool, handler: Handler) -> str:
+        """Create a handler's pod as a dry run. Return why its template is invalid, or "" if it is not."""
         try:
             await self._ctx.kube.create("Pod", attempt.sample_pod(pool, handler), dry_run=True)
         except model.Malformed as error:
@@ -278,6 +286,7 @@ class PoolController:
             # A full quota delays pods, but does not make their template invalid.
             if error.is_over_quota:
                 return ""
+            # The dry run used made-up values for references, so real pods may still be accepted. Only warn.
             if error.is_denied and attempt.has_sample_values(handler):
                 warning = pods.sample_warning(f"handler {handler.name}", error.message)
                 await self._ctx.events.post(resource, Reason.REQUEST_DENIED, warning, warning=True)
@@ -314,6 +323,8 @@ def _is_owned(live: Manifest, pool: Pool) -> bool:
 
 
 def _fingerprints(manifest: Manifest, live: Manifest) -> tuple[str, str]:
+    """Return hashes of the desired manifest and of the live object's version, to detect a change to either."""
     metadata: dict[str, Any] = live["metadata"]
+    # The generation ignores status updates, but not every kind has one. It also ignores labels, so they are added.
     version = metadata.get("generation") or metadata["resourceVersion"]
     return parts.fingerprint(manifest), parts.fingerprint([metadata["uid"], version, metadata.get("labels")])

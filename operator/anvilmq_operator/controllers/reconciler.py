@@ -48,7 +48,9 @@ class Reconciler:
         self.resync.mark_alive(kind)
 
     def _handle_event(self, kind: str, type: str | None, resource: model.Resource) -> None:
+        """Update the cache from a watch event, and queue the resources that need reconciling."""
         if kind in model.WORKLOADS:
+            # A StatefulSet or Deployment has changed, so queue the Broker or WorkerPool that owns it.
             if resource.key.name in (NAME, DASHBOARD):
                 self._ctx.queue.add(broker_key(resource.key.namespace))
             elif POOL_LABEL in resource.labels and model.WORKER_POOL in self._ctx.settings.kinds:
@@ -56,7 +58,8 @@ class Reconciler:
         elif type == DELETED:
             self._deleted(resource)
         else:
-            if self._ctx.registry.record_event(resource):
+            is_user_change = self._ctx.registry.record_event(resource)
+            if is_user_change:
                 self._ctx.queue.add(resource.key)
             self._ctx.remember(resource)
             if kind == model.FLOW_RUN:
@@ -84,6 +87,7 @@ class Reconciler:
             self._failed(resource.key, repr(error))
 
     def _deleted(self, resource: model.Resource) -> None:
+        """Drop a deleted resource from the caches, and queue the clean-up that its kind needs."""
         ctx, key = self._ctx, resource.key
         ctx.notices.observe(resource)  # A run can fail and be deleted between two events.
         ctx.notices.forget(key, resource.uid)
@@ -100,10 +104,12 @@ class Reconciler:
         if key.kind == model.FLOW_TEMPLATE:
             ctx.queue_dependents(key)
         elif key.kind == model.FLOW_RUN and key not in ctx.registry.entries:
+            # The key is still cached if a new FlowRun has taken the name, and that one must keep its place.
             ctx.run_line.forget(key)
         elif key.kind == model.WORKER_POOL:
             ctx.queue.add(key)
             if key.name == MANAGED_POOL and ctx.managed_pools.is_used(key.namespace):
+                # The operator's own pool is still needed, so recreate it.
                 ctx.queue.add(model.Key(context.HANDLERS, key.namespace, ""))
 
     def _skipped_finalizer(self, resource: model.Resource) -> bool:
@@ -158,6 +164,7 @@ class Reconciler:
                 await self._remove(key)
 
     async def _remove(self, key: model.Key) -> None:
+        """Clean up after a deleted resource in the broker: cancel a FlowRun's flow, or remove a definition."""
         removal = self._ctx.registry.removals.get(key)
         if removal is not None:
             # Wait for any in-flight upsert, which could otherwise recreate the definition.

@@ -172,20 +172,21 @@ class Registry:
             self.outlines[key.namespace].pop(key.name, None)
 
     def may_be_outdated(self, key: model.Key) -> bool:
-        """Return whether an applied definition must be sent again.
+        """Return whether an applied definition must be sent to the broker again, although its spec has not changed.
 
-        The broker's copy may be an earlier release's conversion of its spec, or may no longer match its templates.
+        That is done once after the operator or broker starts, and after each change of a template that it uses.
         """
         entry = self.entries[key]
         if entry.template:
             template = self.templates.get((key.namespace, entry.template))
             if template is None or not template.hash:
-                return False
+                return False  # Wait until the scheduler's template has been applied.
+        # An earlier release may have ignored its `$(...)` references, or it may no longer match a template that it uses.
         can_change = entry.has_references or entry.uses_templates
         return can_change and entry.synced and not entry.paused and key not in self.sent
 
     def dry_run(self, key: model.Key) -> DryRun:
-        """Return the last check of a resource's pods."""
+        """Return the result of the last dry run of a resource's pods, or an empty result if there has been none."""
         return self.dry_runs.get(key, DryRun())
 
     def forget_broker(self, namespace: str) -> None:
@@ -215,9 +216,13 @@ class Registry:
         )
 
     def with_hazard(self, key: model.Key, stored: Stored) -> Stored:
-        """Add what threatens a scheduler's next run, if anything."""
+        """Return `stored` with `hazard` set to a problem that threatens a scheduler's next run, or to None.
+
+        For other kinds, return it unchanged.
+        """
         if key.kind != model.JOB_SCHEDULER or (entry := self.entries.get(key)) is None:
             return stored
+        # The handlers belong to the scheduler's template if it has one, and otherwise to the scheduler itself.
         owner = model.Key(model.FLOW_TEMPLATE, key.namespace, entry.template) if entry.template else key
         denial = self.dry_run(owner).denial
         pool = self.entries.get(model.Key(model.WORKER_POOL, key.namespace, MANAGED_POOL))
@@ -280,18 +285,19 @@ class Registry:
         """Return a template's name, and the names of those that it runs at any depth."""
         outlines = self.outlines[namespace]
         names = [template]
+        # This is a breadth-first search, so the loop also visits the names that it appends.
         for name in names:
             if name in outlines:
                 names += {inner for inner, _ in outlines[name].nested}.difference(names)
         return names
 
     def slots_of(self, namespace: str, template: str) -> set[tuple[str, str]]:
-        """Return the slots that a template's runs can compete for, including those of its nested templates."""
+        """Return the IDs of the concurrency limits that apply to a template's runs, including those of nested templates."""
         views = (self.templates.get((namespace, name)) for name in self.inner_templates(namespace, template))
         return {one.slots for one in views if one is not None and one.slots is not None}
 
     def lacks_inner_template(self, key: model.Key) -> bool:
-        """Return whether a template runs another one that does not exist."""
+        """Return whether this is a FlowTemplate that nests, at any depth, a template that does not exist."""
         names = self.inner_templates(key.namespace, key.name) if key.kind == model.FLOW_TEMPLATE else []
         return any((key.namespace, name) not in self.templates for name in names)
 
@@ -317,22 +323,29 @@ class Registry:
 
 def entry_of(resource: model.Resource) -> Entry:
     """Build the cache entry for a resource."""
-    main = Condition.SUCCEEDED if resource.key.kind == model.FLOW_RUN else Condition.READY
-    target = resource.spec if resource.key.kind == model.FLOW_RUN else resource.spec.get("flow") or {}
+    if resource.key.kind == model.FLOW_RUN:
+        main = Condition.SUCCEEDED
+        template_ref = resource.spec.get("templateRef") or {}
+    else:
+        main = Condition.READY
+        flow = resource.spec.get("flow") or {}  # Only a JobScheduler can have this field.
+        template_ref = flow.get("templateRef") or {}
     is_definition = resource.key.kind in model.DEFINITIONS
+    synced = definition.is_applied(resource) if is_definition else conditions.is_true(resource.status, Condition.READY)
+    overdue_at_ms = 0  # This means never.
+    if not resource.spec.get("suspend"):
+        overdue_at_ms = conditions.parse_ms(resource.status.get("overdueTime")) or 0
     return Entry(
         key=resource.key,
         uid=resource.uid,
         generation=resource.generation,
         hash=spec_hash(resource.key.name, resource.spec) if is_definition else "",
-        synced=definition.is_applied(resource)
-        if is_definition
-        else conditions.is_true(resource.status, Condition.READY),
+        synced=synced,
         reason=conditions.reason_of(resource.status, main),
         deleting=resource.deleting,
         paused=resource.is_paused,
         retains=resource.retains,
-        template=(target.get("templateRef") or {}).get("name", ""),
+        template=template_ref.get("name", ""),
         times=tuple(str(resource.status.get(name, "")) for name in definition.SCHEDULE_FIELDS),
         health_reason=conditions.reason_of(resource.status, Condition.RUNS_HEALTHY),
         last_run=dict(resource.status.get("lastRun", {})) or None,
@@ -341,7 +354,7 @@ def entry_of(resource: model.Resource) -> Entry:
         message=conditions.find(resource.status, main).get("message", ""),
         submitted_ms=conditions.parse_ms(resource.status.get("submitTime")) or 0,
         is_open=resource.key.kind == model.FLOW_RUN and not run.is_finished(resource),
-        version=(target.get("templateRef") or {}).get("version", ""),
+        version=template_ref.get("version", ""),
         template_hash=resource.status.get("templateHash", ""),
         can_be_retried=run.can_be_retried(resource),
         completion_time=resource.status.get("completionTime", ""),
@@ -350,9 +363,7 @@ def entry_of(resource: model.Resource) -> Entry:
         has_references=definition.has_references(resource),
         uses_templates=definition.uses_templates(resource),
         pins_runs=definition.pins_runs(resource),
-        overdue_at_ms=0
-        if resource.spec.get("suspend")
-        else conditions.parse_ms(resource.status.get("overdueTime")) or 0,
+        overdue_at_ms=overdue_at_ms,
         is_overdue=conditions.is_true(resource.status, Condition.OVERDUE),
     )
 

@@ -29,7 +29,7 @@ _log = structlog.get_logger("anvilmq.operator")
 
 
 class RemovedHandlers:
-    """No runner serves these jobs any more, so they would otherwise wait forever."""
+    """Cancels the jobs of removed handlers. No runner serves them any more, so they would otherwise wait forever."""
 
     def __init__(self, kube: Kube, brokers: Brokers, registry: Registry, events: Events) -> None:
         self._kube = kube
@@ -42,15 +42,17 @@ class RemovedHandlers:
 
         Raises KubeError.
         """
-        (queue,), owner = handler["queues"], handler["owner"]
+        (queue,) = handler["queues"]
+        owner = handler["owner"]
         broker = self._registry.brokers.get(namespace)
+        # There is nothing to cancel if a user's WorkerPool now serves the queue, or if there is no broker.
         if queue in self._registry.pooled_queues(namespace) or (broker and broker.state is BrokerState.MISSING):
             return True
         try:
             # This is read first, because a deleted resource can get new runs for as long as the broker has its copy.
             can_get_runs = await self._is_orphan_stored(namespace, owner)
             if owner["kind"] == model.FLOW_TEMPLATE:
-                await self._fail_runs(namespace, owner, "")
+                await self._fail_runs(namespace, owner, job_name="")  # An empty name selects every step.
             else:
                 await self._cancel_scheduled(namespace, queue, owner)
         except errors.AnvilError as error:
@@ -62,7 +64,7 @@ class RemovedHandlers:
         """Cancel the jobs of one step that was removed from a template. Raises KubeError."""
         (queue,) = handler["queues"]
         if queue in self._registry.pooled_queues(namespace):
-            return
+            return  # A user's WorkerPool serves the queue, and may run the jobs.
         try:
             await self._fail_runs(namespace, handler["owner"], handler["name"])
         except errors.AnvilError as error:
@@ -76,26 +78,34 @@ class RemovedHandlers:
         return any(definition.owner.uid == owner["uid"] for definition in stored)
 
     async def _cancel_scheduled(self, namespace: str, queue: str, owner: Mapping[str, str]) -> None:
+        """Cancel all of a JobScheduler's jobs in its queue, one page at a time."""
         request = job_service_pb2.CancelJobsRequest(
             filter={"queue": queue, "name": owner["name"]}, reason=_reason(owner)
         )
-        while (
-            page := await self._brokers.call(namespace, "CancelJobs", lambda admin: admin.cancel_jobs(request))
-        ).more:
+        while True:
+            page = await self._brokers.call(namespace, "CancelJobs", lambda admin: admin.cancel_jobs(request))
+            if not page.more:
+                return
             request.page_token = page.next_page_token
 
     async def _fail_runs(self, namespace: str, owner: Mapping[str, str], job_name: str) -> None:
-        """Cancel the steps with this job name, or all of the template's own steps if it is empty."""
-        template, (queue, prefix) = owner["name"], inline.step_target(owner["name"], "")
+        """Cancel the unfinished steps that need a removed handler of the template `owner`, which fails their runs.
+
+        `job_name` selects one handler. If it is empty, all of the template's handlers have been removed.
+        """
+        template = owner["name"]
+        queue, prefix = inline.step_target(template, step="")  # A step's job is named prefix + step.
         reason = _reason(owner)
         specs = {
             item["metadata"]["name"]: item["spec"] async for item in self._kube.list(model.FLOW_TEMPLATE, namespace)
         }
+        is_deleted = template not in specs
         users = _with_outer_templates(template, specs)
 
         def needs_handler(node: flow_service_pb2.FlowTree) -> bool:
             if node.step.template:
-                return template not in specs and node.step.template in users and not node.children
+                # A nested template that has not started yet cannot run if it is, or nests, the deleted one.
+                return is_deleted and node.step.template in users and not node.children
             return (
                 node.step.kind in _WITH_JOBS
                 and node.step.queue == queue
@@ -105,18 +115,19 @@ class RemovedHandlers:
         # A loop or a nested template has no jobs until it starts, so only its flow shows that it needs the handler.
         async for root in self._unfinished_flows(namespace, users):
             steps = [(node, is_cleanup) for node, is_cleanup in _unfinished_nodes(root) if needs_handler(node)]
-            if template not in specs:
-                # These come first, because a repetition can find them only as long as a lost step is unfinished.
-                for node in await self._find_doomed(namespace, root, needs_handler):
+            if is_deleted:
+                # Cancel these before `steps`. After a crash, they can be found again only while `steps` are unfinished.
+                for node in await self._find_steps_keeping_slots(namespace, root, needs_handler):
                     await self._cancel_step(namespace, node.job.job_id, reason)
-            # Clean-up steps are listed last, and cancelling the other steps first would start them.
+            # Go backwards. Clean-up steps are listed last, and cancelling the other steps first would start them.
             for node, _ in reversed(steps):
                 await self._cancel_step(namespace, node.job.job_id, reason)
             if names := [node.job.node_key for node, is_cleanup in steps if is_cleanup]:
                 key = model.Key(model.FLOW_TEMPLATE, namespace, template)
                 message = f"flow {root.job.job_id} lost its clean-up ({', '.join(names)}); clean up after it yourself"
+                # The template may be gone, so build a stand-in with only the identity that an Event needs.
                 subject = model.Resource(
-                    key, owner["uid"], 0, deleting=True, annotations={}, labels={}, spec={}, status={}
+                    key, owner["uid"], generation=0, deleting=True, annotations={}, labels={}, spec={}, status={}
                 )
                 await self._events.post(subject, "CleanupPrevented", message, warning=True)
         # This finds the steps of other flows, such as those that a durable handler has called.
@@ -127,20 +138,26 @@ class RemovedHandlers:
             for job in (job for job in page.jobs if job.name.startswith(prefix)):
                 await self._cancel_step(namespace, job.job_id, reason)
 
-    async def _find_doomed(
+    async def _find_steps_keeping_slots(
         self, namespace: str, root: flow_service_pb2.FlowTree, is_lost: Callable[[flow_service_pb2.FlowTree], bool]
     ) -> list[flow_service_pb2.FlowTree]:
-        """Return the other steps of each graph that has lost a step and needs a slot, such as a pending approval."""
+        """Return the extra steps to cancel so that runs which have lost a handler give up their concurrency slots.
+
+        `is_lost` says whether a step's handler is gone. The other steps of its graph, such as a pending approval, could
+        keep the run and its slot forever. Clean-up steps are left out.
+        """
         doomed: list[flow_service_pb2.FlowTree] = []
         for graph in (root, *(node for node, _ in _unfinished_nodes(root))):
             steps = [step for step in graph.children if not step.job.finished_at_ms]
             others = [step for step in steps if not (is_lost(step) or step.step.cleanup)]
+            # A lost step's headers show whether the graph needs a slot. Nested templates are checked as graphs.
             lost = next((step for step in steps if is_lost(step) and not step.step.template), None)
             if others and lost is not None and await self._needs_slot(namespace, lost.job.job_id):
                 doomed += reversed(others)
         return doomed
 
     async def _needs_slot(self, namespace: str, job_id: str) -> bool:
+        """Return whether a step's job belongs to a run with a concurrency limit, which its headers record."""
         request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_FULL)
         try:
             job = (await self._brokers.call(namespace, "GetJob", lambda admin: admin.get_job(request))).job

@@ -116,10 +116,11 @@ class Resync:
         except errors.AnvilError as error:
             ctx.log.info("round_failed", namespace=namespace, error=str(error))
             return
-        can_inspect, pooled = True, ctx.registry.pooled_queues(namespace)
+        can_inspect = True  # After one failed call, the remaining definitions are compared without their blockers.
+        pooled = ctx.registry.pooled_queues(namespace)
         for key, entry in before.items():
-            # If a Queue is recreated with another queueName, the broker has two entries for it. The older one must be
-            # cleaned up.
+            # If a Queue is recreated with another queueName, the broker has two entries for it. Sort the current one
+            # last and take it out of `listed`, which leaves the older one to be cleaned up below.
             owned = listed.get(key, [])
             owned.sort(key=lambda definition: definition.owner.uid == entry.uid)
             stored = stored_of(owned.pop(), pooled) if owned else None
@@ -129,17 +130,19 @@ class Resync:
                 except errors.AnvilError as error:
                     ctx.log.info("broker_silent", namespace=namespace, error=str(error))
                     can_inspect = False
-            now = ctx.registry.entries.get(key)
-            if now is not entry:
+            latest = ctx.registry.entries.get(key)
+            if latest is not entry:
                 # The entry changed during the call, so the list may be stale. Requeue it only if it is waiting.
-                self._enqueue([now] if now is not None and _is_waiting(now) else [])
+                if latest is not None and _is_waiting(latest):
+                    ctx.queue.add(latest.key)
                 continue
             if ctx.registry.may_be_outdated(key):
                 ctx.queue.add(key)
             if needs_work(
                 entry, stored, rejected=ctx.registry.is_rejected(entry), undeclared=ctx.statuses.undeclared(key.kind)
             ):
-                self._work(entry, stored)
+                self._queue_with_stored(entry, stored)
+        # No cached resource has claimed the definitions that remain in `listed`.
         for key, orphans in listed.items():
             for orphan in orphans:
                 await self._sweep(namespace, key, orphan)
@@ -158,7 +161,7 @@ class Resync:
                 for item in listed.get(entry.key, ()):
                     stored = await self._with_blocker(entry.key, stored_of(item, pooled), pooled)
                     if ctx.registry.entries.get(entry.key) is entry and has_new_health(entry, stored):
-                        self._work(entry, stored)
+                        self._queue_with_stored(entry, stored)
         except errors.AnvilError as error:
             ctx.log.info("broker_silent", namespace=namespace, error=str(error))
 
@@ -196,7 +199,8 @@ class Resync:
             finished[key] = run_id
         return msgspec.structs.replace(stored, blocker=blocker, slot_wait=slot_wait)
 
-    def _work(self, entry: Entry, stored: Stored | None) -> None:
+    def _queue_with_stored(self, entry: Entry, stored: Stored | None) -> None:
+        """Queue a resource, and keep the broker's copy for its reconciliation. Mere status updates are rate-limited."""
         registry, queue = self._ctx.registry, self._ctx.queue
         registry.stored[entry.key] = stored
         if entry.synced and not has_drifted(entry, stored):
@@ -218,7 +222,10 @@ class Resync:
             self._ctx.queue.add(entry.key)
 
     async def _list(self, namespace: str) -> dict[model.Key, list[system_service_pb2.Definition]]:
-        """List the broker's definitions that an operator manages, under any release name. Raises AnvilError."""
+        """Return the broker's operator-managed definitions, grouped by the resource that owns them. Raises AnvilError.
+
+        This includes those of any Helm release of the operator. It also passes their failed runs on to the notices.
+        """
         stored: dict[model.Key, list[system_service_pb2.Definition]] = {}
         for item in await self._ctx.brokers.definitions(namespace, owner_namespace=namespace):
             if item.owner.manager and (kind := KINDS.get(item.type)) is not None:
@@ -318,6 +325,7 @@ class Resync:
             self._ctx.queue.add(key)
 
     def _measure(self) -> None:
+        """Update the gauges from the cache. Clearing a gauge first drops the series of resources that are gone."""
         telemetry, now = self._ctx.telemetry, self._ctx.clock.monotonic_ms()
         for kind in self._ctx.settings.kinds:
             telemetry.watch_age_seconds.labels(kind).set((now - self._last_alive_ms[kind]) / 1_000)

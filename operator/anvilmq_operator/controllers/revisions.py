@@ -34,23 +34,28 @@ async def save(ctx: Context, template: model.Resource) -> None:
 
 
 async def adopt(ctx: Context, template: model.Resource, spec_hashes: Collection[str]) -> None:
-    """Replace the revisions that a restore has left without an owner, keeping those with these hashes.
+    """After a cluster restore, move a template's revisions from its old UID to its new one. Raises KubeError.
 
-    A revision is named after its template's UID, which a restore changes. Raises KubeError.
+    A revision is named after its template's UID, and a restore leaves it without an owner. Those with one of the
+    `spec_hashes`, which runs still need, are copied to their new names. All of the old ones are deleted.
     """
     key = template.key
-    if not (spec_hashes or definition.has_handlers(template)) or not ctx.settings.runs_handlers:
+    may_have_revisions = spec_hashes or definition.has_handlers(template)
+    if not may_have_revisions or not ctx.settings.runs_handlers:
         return
     listed = ctx.kube.list(REVISION, key.namespace, metadata_only=True, label_selector=_TEMPLATE_UID)
-    for metadata in [item["metadata"] async for item in listed if not item["metadata"].get("ownerReferences")]:
-        old_uid, live = (
-            metadata["labels"][_TEMPLATE_UID],
-            await ctx.kube.find(REVISION, key.namespace, metadata["name"]),
-        )
-        if old_uid == template.uid or not live or not live["data"]["handlers"][0]["name"].startswith(f"{key.name}/"):
+    ownerless = [item["metadata"] async for item in listed if not item["metadata"].get("ownerReferences")]
+    for metadata in ownerless:
+        old_uid = metadata["labels"][_TEMPLATE_UID]
+        live = await ctx.kube.find(REVISION, key.namespace, metadata["name"])
+        if old_uid == template.uid or not live:
             continue
-        for pinned_hash in (one for one in spec_hashes if revision_name(old_uid, one) == metadata["name"]):
-            await _create(ctx, template, revision_name(template.uid, pinned_hash), live["revision"], live["data"])
+        # Handlers are named TEMPLATE/STEP, so any one of them shows which template the revision belongs to.
+        if not live["data"]["handlers"][0]["name"].startswith(f"{key.name}/"):
+            continue
+        for pinned_hash in spec_hashes:
+            if revision_name(old_uid, pinned_hash) == metadata["name"]:
+                await _create(ctx, template, revision_name(template.uid, pinned_hash), live["revision"], live["data"])
         await ctx.kube.delete(REVISION, key.namespace, metadata["name"], metadata["uid"])
 
 
@@ -64,7 +69,10 @@ async def delete_if_orphaning(ctx: Context, template: model.Resource) -> None:
 
 
 async def sweep(ctx: Context, template: model.Resource, status: dict[str, Any]) -> dict[str, Any]:
-    """Delete the revisions that no run needs, and return the status with the number of runs on older ones."""
+    """Delete the revisions that no run needs, and return the status with the number of runs on older revisions.
+
+    While such runs remain, or after an error, the template is queued for another sweep.
+    """
     key = template.key
     try:
         stored = await ctx.brokers.template(key.namespace, key.name)
@@ -94,6 +102,7 @@ async def _keep_only(ctx: Context, template: model.Resource, spec_hashes: set[st
 
 
 def _current_name(template: model.Resource) -> str:
+    """Return the name of the ControllerRevision for the template's current spec."""
     return revision_name(template.uid, spec_hash(template.key.name, template.spec))
 
 

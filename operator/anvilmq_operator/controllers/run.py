@@ -37,6 +37,7 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
     ctx.remember(current)
     if current.deleting:
         return
+    # If the poller has news of this run's flow, only write that. A finished run changes only if it was retried.
     if (
         polled is not None
         and polled.id == plan.flow_id(current)
@@ -47,14 +48,16 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
             status = plan.waiting(current, polled.error, now)
         else:
             status = plan.polled(current, polled.summary, polled.blocker, now, polled.steps)
-            status |= {"warnings": polled.warnings} if polled.warnings else {}
+            if polled.warnings:
+                status["warnings"] = polled.warnings
         await _write(ctx, current, status)
         return
     broker = await ctx.broker(key.namespace)
     name = current.spec["templateRef"]["name"]
     if not (plan.flow_id(current) or plan.is_finished(current)):
+        # Runs that share a concurrency limit are submitted in order, so all of the waiting ones must be known.
         await ctx.run_line.complete(key.namespace)
-    # Finished runs can outlive their template, and each of them would look for it when the operator starts.
+    # A finished run gets an empty view. Its template may be gone, and each lookup would then cost an API request.
     template = TemplateView(name) if plan.is_finished(current) else await ctx.template(key.namespace, name)
     step = plan.decide(current, broker, template, ctx.clock.wall_ms())
     if step.submit and (earlier := ctx.run_line.find_ahead(key)):
@@ -63,7 +66,8 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
         ctx.needs_broker(key.namespace)
     if step.recheck_ms is not None:
         ctx.queue.add(key, (step.recheck_ms - ctx.clock.wall_ms()) / 1_000)
-    if "conditions" not in current.status and plan.may_run_previous_release(current, template):
+    is_first_reconciliation = "conditions" not in current.status
+    if is_first_reconciliation and plan.may_run_previous_release(current, template):
         message = (
             f"this hook is created before FlowTemplate {template.name} is updated, so it can run the previous release; "
             "make the template a hook too, and set its spec.version and this run's spec.templateRef.version"
@@ -124,6 +128,7 @@ async def cancel_deleted(ctx: Context, resource: model.Resource) -> None:
     """Cancel the flow of a FlowRun that was deleted without a finalizer. Raises AnvilError or KubeError."""
     if await _can_skip_cancellation(ctx, resource):
         return
+    # A flow that the status shows as finished may have been retried since.
     if not plan.is_finished(resource) or await _has_new_outcome(ctx, resource):
         await _cancel(ctx, resource)
 
@@ -206,6 +211,7 @@ async def _submit(ctx: Context, resource: model.Resource) -> None:
         verdict = verdicts.from_error(error)
         if verdict.reason in (Reason.BROKER_NOT_READY, Reason.TEMPLATE_NOT_READY):
             ctx.retry_resync(resource.key.namespace)
+        # If only this template is the problem, the runs of other templates need not wait behind this one.
         ctx.run_line.note_rejection(resource.key, is_rejected=verdict.reason is Reason.TEMPLATE_NOT_READY)
         status = plan.rejected(resource, verdict, ctx.clock.wall_ms())
     else:

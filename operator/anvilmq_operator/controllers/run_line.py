@@ -39,12 +39,17 @@ class _Pending:
 
     @property
     def place(self) -> tuple[str, int, str]:
-        # The time of creation has a precision of one second.
+        """The key that sorts runs into their order in the line."""
+        # The time of creation has a precision of one second, so the order of arrival and then the name break ties.
         return self.created, self.arrival, self.key.name
 
 
 class RunLine:
-    """Each run waits for the competitor just ahead of it, and is woken when that one no longer holds it up."""
+    """The line of FlowRuns that have not been submitted to the broker yet, oldest first.
+
+    Runs *compete* if they share a concurrency limit. Each run waits for the nearest competitor ahead of it, and is
+    called its *follower*. It is *woken*, or queued for reconciliation, when it may no longer have to wait.
+    """
 
     def __init__(self, kube: Kube, registry: Registry, wake: Callable[[model.Key], None]) -> None:
         self._kube = kube
@@ -57,7 +62,7 @@ class RunLine:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     def observe(self, resource: model.Resource) -> None:
-        """Record the state of a FlowRun."""
+        """Add a FlowRun to the line or update it there. Remove it if it no longer waits to be submitted."""
         key = resource.key
         if run.flow_id(resource) or run.is_finished(resource) or resource.deleting or resource.is_paused:
             self.forget(key)
@@ -70,15 +75,20 @@ class RunLine:
         pending = line[key.name]
         pending.may_exist = "submitTime" in resource.status
         reason = conditions.reason_of(resource.status, Condition.SUCCEEDED)
+        # Runs that have had to wait lose their arrival numbers, so that their order survives a restart of the operator.
         if reason == Reason.TEMPLATE_NOT_READY:
-            self._forget_arrivals(key.namespace, pending.arrival)
-        elif reason in WAITING:
-            self._forget_arrivals(key.namespace, math.inf)
+            self._forget_arrivals(key.namespace, up_to=pending.arrival)
+        elif reason in WAITING:  # The broker is unavailable, which delays every run.
+            self._forget_arrivals(key.namespace, up_to=math.inf)
         if not self._can_start(pending):
-            self._wake_followers(key)
+            self._wake_followers(key)  # They may pass a run that cannot start.
 
     def note_event(self, key: model.Key, event_type: str | None) -> None:
-        """Record how a watch has reported a FlowRun. A list, whose events have no type, is not in order of creation."""
+        """Number a new FlowRun in its order of arrival.
+
+        `event_type` is None for a run from the watch's initial list. That list is not in order of creation, so older
+        runs may still be unknown, and the namespace is marked for `complete`.
+        """
         if (pending := self._pending[key.namespace].get(key.name)) is None:
             return
         if event_type == "ADDED":
@@ -87,7 +97,12 @@ class RunLine:
             self._incomplete.add(key.namespace)
 
     def note_rejection(self, key: model.Key, *, is_rejected: bool = False, is_denied: bool = False) -> None:
-        """Record whether the last attempt to submit a run showed that others must pass it."""
+        """Record why a run could not be submitted. If that has changed, wake its followers, which may now pass it.
+
+        Args:
+            is_rejected: The broker said that the run's template is not ready.
+            is_denied: The operator may not write the run's status.
+        """
         if (pending := self._pending[key.namespace].get(key.name)) is None:
             return
         is_news = (is_rejected, is_denied) != (pending.is_rejected, pending.is_denied)
@@ -102,7 +117,10 @@ class RunLine:
         self._wake_followers(key)
 
     async def complete(self, namespace: str) -> None:
-        """Read the templates and runs that a watch has begun to list, but may not have reached. Raises KubeError."""
+        """List a namespace's templates and runs if the watch may not have delivered them all yet. Raises KubeError.
+
+        Otherwise, a run could be submitted ahead of an older one that the operator has not seen.
+        """
         async with self._locks[namespace]:
             if namespace not in self._incomplete:
                 return
@@ -112,10 +130,17 @@ class RunLine:
             self._incomplete.discard(namespace)
 
     def find_ahead(self, key: model.Key) -> str | None:
-        """Return the name of a run that must be submitted first, and arrange for this one to be woken afterwards."""
+        """Return the name of the nearest competitor that must be submitted before this run, or None if there is none.
+
+        This run becomes that competitor's follower.
+        """
         line = self._pending[key.namespace]
-        if (own := line.get(key.name)) is None or not (slots := self._registry.slots_of(key.namespace, own.template)):
+        own = line.get(key.name)
+        if own is None:
             return None
+        slots = self._registry.slots_of(key.namespace, own.template)
+        if not slots:
+            return None  # A run without a concurrency limit has no competitors.
         templates = {other.template for other in line.values()}
         competitors = {name for name in templates if slots & self._registry.slots_of(key.namespace, name)}
         ahead = [
@@ -130,6 +155,7 @@ class RunLine:
         return nearest.key.name
 
     def _add_unseen(self, resource: model.Resource) -> None:
+        """Record a listed FlowTemplate or FlowRun, unless the watch has already delivered it."""
         key = resource.key
         if key in self._registry.entries:
             return
@@ -138,25 +164,32 @@ class RunLine:
             return
         self.observe(resource)
         if key.name in self._pending[key.namespace]:
-            self._wake(key)  # The watch never reports it if it is deleted now.
+            # If the run is deleted now, the watch may never report it. Reconciling it then takes it out of the line.
+            self._wake(key)
 
-    def _forget_arrivals(self, namespace: str, last: float) -> None:
-        """Order a backlog in the same way whether or not the operator saw it arrive."""
+    def _forget_arrivals(self, namespace: str, up_to: float) -> None:
+        """Reset the arrival numbers up to `up_to` to 0, so that those runs are ordered by creation time and name.
+
+        That is also the order that they would have after a restart of the operator.
+        """
         for pending in self._pending[namespace].values():
-            if 0 < pending.arrival <= last:
+            if 0 < pending.arrival <= up_to:
                 pending.arrival = 0
                 self._wake_followers(pending.key)  # One of them may now be ahead of it.
 
     def _holds_up(self, earlier: _Pending, later: _Pending) -> bool:
+        """Return whether `later` must wait for `earlier`. It need not wait for a run that cannot be submitted."""
+        # A rejection concerns one template, so the runs of that same template keep their order.
         if earlier.is_denied or (earlier.is_rejected and earlier.template != later.template):
             return False
         return self._can_start(earlier)
 
     def _can_start(self, pending: _Pending) -> bool:
+        """Return whether a run's submission has begun, or its template is applied and has any version that it requires."""
         if pending.may_exist:
             return True
         template = self._registry.templates.get((pending.key.namespace, pending.template))
-        if template is None or not template.hash:
+        if template is None or not template.hash:  # The hash is empty until the template is applied.
             return False
         return not pending.version or pending.version == template.version
 

@@ -41,11 +41,15 @@ class UpgradeBackups:
         self._backups: dict[str, _Backup] = {}
 
     def poll(self, namespace: str, change: ImageChange, *, can_start: bool) -> ImageChange:
-        """Request the backup of a pending change, and return the change with its result if there is one."""
+        """Request the backup for an image change, and return the change with the outcome if there is one yet.
+
+        The outcome is in its `backup` field after a success, and in its `message` after a failure or a timeout.
+        """
         now_ms = self._clock.monotonic_ms()
         backup = self._backups.get(namespace)
+        # Start over unless the stored backup is for this same change, apart from its outcome.
         if backup is None or replace(backup.change, backup="", message="") != change:
-            # The limit starts again after a restart of the operator, so that its downtime cannot cost the backup.
+            # The deadline is kept only in memory, so the operator's own downtime does not count toward it.
             backup = _Backup(change, now_ms + self._timeout_s * 1_000)
             self._backups[namespace] = backup
         if not backup.change.is_pending:
@@ -57,14 +61,14 @@ class UpgradeBackups:
         return change
 
     def fail(self, namespace: str, cause: str) -> None:
-        """Give up a requested backup, and let the change go ahead."""
+        """Give up a pending backup, and queue the Broker so that its image changes without one."""
         backup = self._backups.get(namespace)
         if backup is not None and backup.change.is_pending:
             backup.change = backup.change.without_backup(cause)
             self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
 
     def forget(self, namespace: str) -> None:
-        """Stop caring about a namespace's backup."""
+        """Discard the record of a namespace's backup. A call that is in progress is not cancelled."""
         self._backups.pop(namespace, None)
 
     async def run(self, key: model.Key) -> None:
@@ -74,7 +78,9 @@ class UpgradeBackups:
             return
         backup.is_calling = True
         try:
-            name = await self._find_earlier(key.namespace, backup.change) or await self._create(key.namespace)
+            name = await self._find_earlier(key.namespace, backup.change)
+            if not name:
+                name = await self._create(key.namespace)
             backup.change = replace(backup.change, backup=name)
         except errors.AnvilError as error:
             if not _is_final(error):
@@ -85,13 +91,17 @@ class UpgradeBackups:
         self._queue(model.Key(model.BROKER, key.namespace, model.BROKER_NAME))
 
     async def _find_earlier(self, namespace: str, change: ImageChange) -> str:
-        """Return the backup of an earlier call whose response was lost, or an empty string."""
+        """Return the path of a backup that was already made for this change, or "" if there is none.
+
+        There can be one if the response to an earlier CreateBackup call was lost.
+        """
         request = GetStorageInfoRequest(skip_counts=True)
         info = await self._brokers.call(namespace, "GetStorageInfo", lambda admin: admin.get_storage_info(request))
         is_recent = info.last_backup_at_ms >= (conditions.parse_ms(change.time) or 0)
         return info.last_backup_path if is_recent and info.last_backup_path.endswith(f"-{LABEL}.db") else ""
 
     async def _create(self, namespace: str) -> str:
+        """Make a backup and return its path, truncated for the Broker's status."""
         request = CreateBackupRequest(label=LABEL)
         response = await self._brokers.call(
             namespace, "CreateBackup", lambda admin: admin.create_backup(request, timeout_s=self._timeout_s)
@@ -100,6 +110,7 @@ class UpgradeBackups:
 
 
 def _is_final(error: errors.AnvilError) -> bool:
+    """Return whether the error means that trying the backup again would not help."""
     if isinstance(error, errors.Unimplemented | errors.PermissionDenied):
         return True
     return isinstance(error, errors.CallError) and error.reason in _FAILURES

@@ -34,9 +34,11 @@ class Step(msgspec.Struct, frozen=True):
 
 @dataclass
 class _Followed:
-    """A Broker that exists. Its turn and its changes are read from the status only once, because watch events lag.
+    """The upgrade state of one Broker. Its turn and changes are read from the status only once, because watches lag.
 
     Attributes:
+        member: The Broker's image, health and turn, as the rules in `plan.upgrade` see them.
+        changes: The latest changes of its image, newest first.
         is_blocked: Whether its last reconciliation ended before it could have taken a turn.
         is_too_old: Whether its own spec needs a newer broker.
     """
@@ -49,7 +51,14 @@ class _Followed:
 
 
 class Upgrades:
-    """Hands out turns. No method awaits, so two reconciliations cannot take the same place."""
+    """Moves the Brokers to a new default image, a few at a time.
+
+    A Broker's *turn* is its own upgrade: a backup, a restart with the new image, and then success or failure. A
+    *member* is the state of one Broker. It is *absent* if it cannot restart now, for example because it is paused.
+    A *bystander* is an absent or unhealthy Broker, which gets the image without a turn.
+
+    No method awaits, so two reconciliations cannot both take the last free turn.
+    """
 
     def __init__(
         self, settings: Settings, brokers: Brokers, registry: Registry, clock: Clock, queue: Callable[[model.Key], None]
@@ -60,7 +69,7 @@ class Upgrades:
         self._clock = clock
         self._queue = queue
         self._followed: dict[str, _Followed] = {}
-        self._announced = Progress()
+        self._last_progress = Progress()
         self.backups = UpgradeBackups(settings, brokers, clock, queue)
 
     def load(self, broker: model.Resource) -> None:
@@ -70,34 +79,34 @@ class Upgrades:
         if followed is None or followed.uid != broker.uid:
             followed = _from_status(broker)
             self._followed[namespace] = followed
-        followed.member = _read(broker, followed.member)
+        followed.member = _with_spec_and_health(broker, followed.member)
         if followed.is_blocked or _is_absent(broker):
             followed.member = upgrade.set_aside(followed.member)
         if broker.is_paused:
             self._abandon_backup(followed)
 
     def observe(self, broker: model.Resource) -> None:
-        """Record a Broker's state, and queue the Brokers that this affects."""
+        """Record a Broker's state. If it has changed, queue the Brokers whose upgrade that affects."""
         before = self._followed.get(broker.key.namespace)
-        member = before.member if before else None
+        previous_member = before.member if before else None
         self.load(broker)
-        if self._followed[broker.key.namespace].member != member:
-            self._announce()
+        if self._followed[broker.key.namespace].member != previous_member:
+            self._queue_affected()
 
     def forget(self, namespace: str) -> None:
         """Stop following a deleted Broker."""
         self.backups.forget(namespace)
         if self._followed.pop(namespace, None) is not None:
-            self._announce()
+            self._queue_affected()
 
     def set_blocked(self, namespace: str) -> None:
-        """Let the others pass a Broker that cannot be reconciled, until its next `advance`."""
+        """Mark a Broker that cannot be reconciled as absent until its next `advance`, so that the others can go first."""
         followed = self._followed.get(namespace)
         if followed is not None and not followed.is_blocked:
             followed.is_blocked = True
             followed.member = upgrade.set_aside(followed.member)
             self._abandon_backup(followed)
-            self._announce()
+            self._queue_affected()
 
     def set_too_old(self, namespace: str, *, is_too_old: bool) -> None:
         """Record whether a Broker's own spec needs a newer broker."""
@@ -110,13 +119,13 @@ class Upgrades:
         return followed is not None and upgrade.is_in_turn(followed.member, self._policy)
 
     def awaits_result(self, namespace: str) -> bool:
-        """Return whether a Broker's turn would succeed if it ran its image. A failed turn still can."""
+        """Return whether a Broker has a turn that has not succeeded yet. A failed turn counts, because it can recover."""
         followed = self._followed.get(namespace)
         turn = followed.member.turn if followed else None
         return turn is not None and turn.phase is not upgrade.Phase.SUCCEEDED
 
     def is_coming(self, namespace: str) -> bool:
-        """Return whether a namespace will get a newer broker without anyone's help."""
+        """Return whether a namespace's broker is being upgraded, or is waiting for an upgrade that has not stopped."""
         followed = self._followed.get(namespace)
         if followed is None or followed.member.is_absent:
             return False
@@ -126,7 +135,13 @@ class Upgrades:
         return self.is_in_turn(namespace)
 
     def advance(self, observed: Observed, spec: model.BrokerSpec, *, is_running: bool) -> Step:
-        """Decide a Broker's image. Save its `with_records` status before changing its workload."""
+        """Move a Broker's upgrade forward, and return the image that it must use now.
+
+        The caller must save the status from `with_records` before it changes the workload.
+
+        Args:
+            is_running: Whether every replica runs the workload's current image and responds.
+        """
         namespace = observed.broker.key.namespace
         now_ms = self._clock.wall_ms()
         if followed := self._followed.get(namespace):
@@ -142,12 +157,13 @@ class Upgrades:
         decision = upgrade.decide(member, state, self._policy, now_ms, is_running=is_running)
         is_bystander = namespace in state.bystanders and not member.was_pinned
         if is_bystander and image_changes.is_restarting(observed, spec, now_ms):
-            decision = upgrade.Decision(current, member.turn)  # A brief outage must not cost it its backup.
-        is_backing_up = self._back_up(followed, observed, spec, decision.image)
+            # A broker that is down cannot be backed up. This one should be back soon, so keep its image for now.
+            decision = upgrade.Decision(current, member.turn)
+        is_backing_up = self._advance_backup(followed, observed, spec, decision.image)
         turn = decision.turn if is_backing_up else upgrade.after_backup(decision.turn, self._policy, now_ms)
         followed.member = replace(member, turn=turn)
         if followed.member != member or upgrade.is_waiting(member, self._policy):
-            state = self._announce()
+            state = self._queue_affected()
         condition = upgrade.condition(followed.member, decision.image, state, self._policy, is_backing_up=is_backing_up)
         return Step(current if is_backing_up else decision.image, condition, is_backing_up)
 
@@ -158,7 +174,7 @@ class Upgrades:
             followed.changes = image_changes.with_applied(followed.changes, image)
 
     def with_records(self, broker: model.Resource, status: dict[str, Any]) -> dict[str, Any]:
-        """Return a status with the Broker's current turn and changes of its image."""
+        """Return the status with up-to-date `upgrade` and `imageChanges` fields. Either is left out if it is empty."""
         followed = self._followed.get(broker.key.namespace)
         if followed is None or followed.uid != broker.uid:
             return status
@@ -180,8 +196,8 @@ class Upgrades:
             elif upgrade.is_waiting(followed.member, self._policy):
                 telemetry.upgrades.labels(namespace, "waiting").set(1)
 
-    def _back_up(self, followed: _Followed, observed: Observed, spec: model.BrokerSpec, image: str) -> bool:
-        """Update the changes of a Broker's image, and return whether the latest is waiting for its backup."""
+    def _advance_backup(self, followed: _Followed, observed: Observed, spec: model.BrokerSpec, image: str) -> bool:
+        """Record a change to `image` if there is one, and request its backup. Return True while that is pending."""
         namespace = followed.member.namespace
         changes = image_changes.updated(followed.changes, observed, spec, image, self._clock.wall_ms())
         if changes and changes[0].is_pending:
@@ -194,11 +210,12 @@ class Upgrades:
         return False
 
     def _abandon_backup(self, followed: _Followed) -> None:
-        """Drop a change that is waiting for its backup, which could be long out of date by the Broker's next turn."""
+        """Drop an image change that is waiting for its backup, so that the Broker's next turn makes a fresh backup."""
         followed.changes = tuple(change for change in followed.changes if not change.is_pending)
         self.backups.forget(followed.member.namespace)
 
     def _progress(self) -> Progress:
+        """Work out whose turn is next. Namespaces with a resource that needs a newer broker go first."""
         members = [followed.member for followed in self._followed.values()]
         if any(upgrade.is_waiting(member, self._policy) for member in members):
             needed = self._registry.needing_newer_broker()
@@ -206,13 +223,15 @@ class Upgrades:
             members = [replace(member, is_needed=member.namespace in needed) for member in members]
         return upgrade.progress(members, self._policy, self._clock.wall_ms())
 
-    def _announce(self) -> Progress:
-        """Queue the Brokers that can now proceed, or whose condition has changed."""
-        before = self._announced
+    def _queue_affected(self) -> Progress:
+        """Recompute and return the upgrade's progress, and queue the Brokers that it affects since the last call."""
+        before = self._last_progress
         state = self._progress()
-        self._announced = state
+        self._last_progress = state
+        # These Brokers may now get the new image.
         affected = set((state.next_turns - before.next_turns) | (state.bystanders - before.bystanders))
         if state.is_stopped != before.is_stopped:
+            # Every waiting Broker shows in its UpToDate condition whether the upgrade has stopped.
             affected |= {name for name, one in self._followed.items() if upgrade.is_waiting(one.member, self._policy)}
         for namespace in affected:
             self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
@@ -220,18 +239,23 @@ class Upgrades:
 
 
 def _from_status(broker: model.Resource) -> _Followed:
+    """Restore a Broker's upgrade state from its status, when the operator first sees it."""
     image = broker.status.get("image", "")
     turn = msgspec.convert(broker.status.get("upgrade"), Turn | None)
     changes = msgspec.convert(broker.status.get("imageChanges", ()), Changes)
-    if turn is not None and turn.image != image and changes and changes[0].applied and changes[0].image != image:
-        turn = None  # After `helm rollback`, an earlier operator has changed the image and kept these records.
+    if turn is not None and turn.image != image and changes:
+        latest = changes[0]
+        if latest.applied and latest.image != image:
+            # The image changed without a record, so the turn is obsolete. An older operator does that after
+            # `helm rollback`.
+            turn = None
     return _Followed(broker.uid, Member(broker.key.namespace, image, turn=turn), changes)
 
 
-def _read(broker: model.Resource, member: Member) -> Member:
-    """Update a member from a Broker's spec and conditions."""
+def _with_spec_and_health(broker: model.Resource, member: Member) -> Member:
+    """Return the member with the pinned image from the Broker's spec, and the health from its conditions."""
     status = broker.status
-    # A newer image is the remedy for BrokerTooOld.
+    # BrokerTooOld does not count as unhealthy, because the upgrade is its remedy.
     is_stalled = conditions.reason_of(status, Condition.STALLED) not in (Reason.OK, Reason.BROKER_TOO_OLD)
     is_unreachable = conditions.reason_of(status, Condition.REACHABLE) == Reason.UNREACHABLE
     return replace(
@@ -239,10 +263,11 @@ def _read(broker: model.Resource, member: Member) -> Member:
         pinned_image=broker.spec.get("image") or "",
         was_pinned=conditions.reason_of(status, Condition.UP_TO_DATE) == Reason.PINNED,
         is_healthy=conditions.is_true(status, Condition.READY) and not (is_stalled or is_unreachable),
-        is_absent=False,
+        is_absent=False,  # The caller sets this again if it still applies.
     )
 
 
 def _is_absent(broker: model.Resource) -> bool:
+    """Return whether a Broker cannot restart with a new image now."""
     is_suspended = bool(broker.spec.get("suspend"))
     return broker.deleting or broker.is_paused or is_suspended or migration.is_reported(broker.status)

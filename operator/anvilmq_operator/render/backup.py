@@ -19,7 +19,7 @@ _CA_VOLUME: Final = "backup-ca"
 
 
 def settings(backup: Backup | None) -> dict[str, str]:
-    """Return the environment variables that configure backups."""
+    """Return the environment variables that configure backups and restores. Empty ones are left out."""
     if backup is None:
         return {}
     location = backup.s3.url.rstrip("/") if backup.s3 else _PATH
@@ -32,8 +32,10 @@ def settings(backup: Backup | None) -> dict[str, str]:
         source = location
         if backup.restore_source:
             source = backup.restore_source.url.rstrip("/") or _SOURCE_PATH
-        values["ANVILMQ_RESTORE_FROM"] = f"{source}/{'' if backup.restore_from == 'latest' else backup.restore_from}"
-        # An older broker rejects a setting that it does not know, so it cannot restore the backup without the hold.
+        # Given only a directory, the broker restores the newest backup in it.
+        file_name = "" if backup.restore_from == "latest" else backup.restore_from
+        values["ANVILMQ_RESTORE_FROM"] = f"{source}/{file_name}"
+        # A broker that is too old for the hold rejects this setting, which is safer than restoring without the hold.
         values["ANVILMQ_RESTORE_HOLD"] = "1" if backup.restore_hold else ""
     if backup.s3:
         values |= {"AWS_ENDPOINT_URL": backup.s3.endpoint, "AWS_DEFAULT_REGION": backup.s3.region}

@@ -43,11 +43,13 @@ def objects(names: n.Names, broker: EffectiveBroker, ca: str | None) -> list[dic
 
 
 def _template(names: n.Names, broker: EffectiveBroker, ca: str | None) -> dict[str, Any]:
+    """Render the dashboard's pod template. `ca` is the broker's CA certificate."""
     options = broker.spec.dashboard
     metadata = pod.metadata(broker, _COMPONENT)
     settings = {"ANVILMQ_URL": names.uri(tls=broker.spec.tls.enabled)}
     if options.api:
-        settings["ANVILMQ_DASHBOARD_API"] = "1"  # An older image would exit because of an unknown flag.
+        # This is a variable because an older image ignores it, but would exit on an unknown flag.
+        settings["ANVILMQ_DASHBOARD_API"] = "1"
     if options.log_url:
         # Kubernetes expands $(NAME) in a variable, and reads $$ as $.
         settings["ANVILMQ_DASHBOARD_LOG_URL"] = options.log_url.replace("$", "$$")

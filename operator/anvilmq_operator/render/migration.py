@@ -25,7 +25,8 @@ def migration_pod(names: n.Names, broker: EffectiveBroker, *, check: bool) -> di
     assert database is not None
     args = ["migrate", "--to", "postgres" if broker.uses_postgres else "libsql"]
     secrets = postgres.volumes(database)
-    volumes, mounts = [broker_pod.TMP_VOLUME, *secrets], [broker_pod.TMP_MOUNT, *pod.secret_mounts(secrets)]
+    volumes = [broker_pod.TMP_VOLUME, *secrets]
+    mounts = [broker_pod.TMP_MOUNT, *pod.secret_mounts(secrets)]
     if check:
         args.append("--check")
     else:

@@ -85,8 +85,9 @@ def permissions(pool: Pool, environment: Environment) -> list[dict[str, Any]]:
 
 
 def deployment(pool: Pool, spec: PoolSpec, environment: Environment, replicas: int) -> dict[str, Any]:
-    """Render the Deployment. Raises Malformed."""
-    # A new runner must not fill its slots with new jobs while the old one still has pods to hand over.
+    """Render the Deployment, with the user's `spec.podTemplate` merged over the generated pod. Raises Malformed."""
+    # A runner of pods stops before its replacement starts. Otherwise, the new one could fill its slots with new jobs
+    # and have no room for the old one's running pods.
     surge = {"maxSurge": 0, "maxUnavailable": 1} if spec.runs_pods else {"maxSurge": "25%", "maxUnavailable": 0}
     template = _overlay(_template(pool, spec, environment), spec.pod_template)
     for name in ("labels", "annotations"):
@@ -94,6 +95,7 @@ def deployment(pool: Pool, spec: PoolSpec, environment: Environment, replicas: i
             raise model.Malformed(f"spec.podTemplate.metadata.{name}: must be a map")
     template["metadata"]["labels"] |= selector(pool.name)
     if spec.handlers:
+        # The conversion only validates the user's tolerations, which `leave_lost_nodes` reads.
         try:
             msgspec.convert(template["spec"].get("tolerations"), list[dict[str, str | int | None]] | None)
         except msgspec.ValidationError as error:
@@ -136,13 +138,15 @@ def _metadata(pool: Pool, environment: Environment) -> dict[str, Any]:
 
 
 def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str, Any]:
+    """Render the pod template. A pool with `handlers` gets the operator's runner, and any other runs the user's worker."""
     metadata: dict[str, Any] = {"labels": _labels(pool, environment)}
     volumes = [_secret_volume("token", spec.token_secret_name or n.BINDING, "token")]
-    # Pods are handed over at once, and Kubernetes delays the deletion of a namespace by its longest grace period.
+    # A runner does not wait for its pods to finish when it stops, so it needs only a short grace period. A long one
+    # would delay the deletion of the namespace.
     has_only_pods = spec.handlers and not any(handler.http for handler in spec.handlers)
     grace_s = min(spec.grace_seconds, HANDOVER_S) if has_only_pods else spec.grace_seconds
     if spec.handlers and pool.is_managed(spec.handlers):
-        # This runner derives its queues from its handlers.
+        # The runner of the operator's own pool derives its queues from its handlers. It is also told its memory limit.
         limit = {"resourceFieldRef": {"resource": "limits.memory", "divisor": "1Mi"}}
         spec = msgspec.structs.replace(spec, queues=(), env=(*spec.env, {"name": MEMORY_LIMIT, "valueFrom": limit}))
     variables = {
@@ -245,8 +249,9 @@ def _runner_config(pool: Pool, spec: PoolSpec) -> str:
 
 
 def _runner_volumes(spec: PoolSpec) -> list[dict[str, Any]]:
+    """Return the volumes for the runner's configuration, and for each Secret that its HTTP handlers use."""
     secrets = {name for item in spec.handlers if item.http for name in item.http.secrets}
-    # One resource's missing Secret must not stop the runner that the others share.
+    # Handlers with an owner come from different resources. One's missing Secret must not stop their shared runner.
     optional = {"optional": True} if any(item.owner for item in spec.handlers) else {}
     return [
         parts.annotation_volume("runner", _CONFIG, "config"),
@@ -255,6 +260,7 @@ def _runner_volumes(spec: PoolSpec) -> list[dict[str, Any]]:
 
 
 def _headers_volume(secret: str) -> str:
+    """Return the name of a Secret's volume. It uses a hash, because a Secret's name may not be a valid volume name."""
     return f"headers-{parts.fingerprint(secret)}"
 
 

@@ -43,7 +43,7 @@ class Kind(ABC):
         return status
 
     def verdict(self, error: errors.AnvilError) -> Verdict:
-        """Translate a broker's error."""
+        """Convert a broker's error to a condition's reason and message, with fields named as in the manifest."""
         verdict = view.unless_upgrading(verdicts.from_error(error), self.broker)
         return Verdict(verdict.reason, self.with_manifest_fields(verdict.message))
 

@@ -47,13 +47,20 @@ class SchedulerKind(Kind):
         return await triggers.start_requested_run(self.ctx, self.resource, await self._with_runs(status, stored))
 
     async def _with_runs(self, status: dict[str, Any] | None, stored: plan.Stored | None) -> dict[str, Any] | None:
-        resource, now = self.resource, self.ctx.clock.wall_ms()
+        """Add what is known about the scheduler's runs to its new status.
+
+        Both as `status` and as the result, None means that the status is unchanged. `stored` is the broker's copy, if
+        a resync has just fetched it.
+        """
+        resource = self.resource
+        now = self.ctx.clock.wall_ms()
         if self.broker.state is not view.BrokerState.READY:
             if plan.is_applied(resource):
                 return plan.during_outage(resource, self.broker, status or dict(resource.status), now)
         elif status is not None:
             return await _add_details(self.ctx, resource, self.broker, status)
         elif stored is not None and stored.uid == resource.uid and self._entry and self._entry.is_stalled:
+            # The latest edit was rejected, but the broker still has a copy, whose runs must be reported.
             return plan.with_runs(resource, dict(resource.status), stored, now)
         return status
 
@@ -69,19 +76,24 @@ async def _add_details(
     if conditions.is_true(status, Condition.READY):
         return await _describe(ctx, resource, broker, status)
     unreachable = conditions.reason_of(status, Condition.READY) in (Reason.BROKER_NOT_READY, Reason.BROKER_DENIED)
-    return status if unreachable or "appliedHash" not in status else await _sync_previous(ctx, resource, status)
+    has_previous_version = "appliedHash" in status
+    if unreachable or not has_previous_version:
+        return status
+    return await _sync_previous(ctx, resource, status)
 
 
 async def _describe(
     ctx: Context, resource: model.Resource, broker: view.BrokerView, status: dict[str, Any]
 ) -> dict[str, Any]:
-    # Warnings are refreshed because those about daylight saving time expire.
-    kept = _workspace_warnings(ctx, resource)
+    """Return the status with the broker's description of the schedule, and with the current warnings."""
+    own_warnings = _workspace_warnings(ctx, resource)
     if warning := ctx.registry.dry_run(resource.key).warning:
-        kept.append(warning)
+        own_warnings.append(warning)
     if ctx.misses_failed_runs(model.JOB_SCHEDULER, broker):
-        kept.append(_NO_NOTICES)
-    is_current = plan.is_applied(resource) and "description" in status and "warnings" not in status and not kept
+        own_warnings.append(_NO_NOTICES)
+    # A status with warnings never counts as current, because those about daylight saving time expire.
+    is_current = plan.is_applied(resource) and "description" in status and "warnings" not in status and not own_warnings
+    # An outdated CRD may not declare the field, in which case it cannot be stored.
     if is_current or "description" in ctx.statuses.undeclared(resource.key.kind):
         return status
     schedule = definitions.scheduler_request(resource, ctx.settings.manager).scheduler.spec.schedule
@@ -90,10 +102,11 @@ async def _describe(
         preview = await ctx.preview(resource.key.namespace, schedule)
     except errors.AnvilError as error:
         ctx.log.info("broker_silent", namespace=resource.key.namespace, error=str(error))
+        # The old description and warnings are still right only if the spec has not changed.
         return status if plan.is_applied(resource) else cleared
     status = cleared | {"description": preview.description[: conditions.MAX_MESSAGE]}
-    as_text = pitfalls.of_scheduler(resource.spec)
-    if warnings := [*preview.warnings, *kept, *(f"spec.{warning}" for warning in as_text)]:
+    spec_pitfalls = pitfalls.of_scheduler(resource.spec)
+    if warnings := [*preview.warnings, *own_warnings, *(f"spec.{warning}" for warning in spec_pitfalls)]:
         status["warnings"] = [warning[: conditions.MAX_MESSAGE] for warning in warnings[:MAX_WARNINGS]]
     return status
 

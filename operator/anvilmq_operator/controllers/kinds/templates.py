@@ -37,29 +37,36 @@ class TemplateKind(Kind):
         self._had_pool = ctx.managed_pools.is_used(self.namespace)
 
     async def upsert(self) -> tuple[Stored, types_pb2.UpsertOutcome]:
-        ctx, resource = self.ctx, self.resource
+        """Save the template's handlers as a revision, send it to the broker, and return its state with any warnings."""
+        ctx = self.ctx
+        resource = self.resource
         await revisions.save(ctx, resource)
         request = definitions.template_request(resource, ctx.settings.manager)
         response = await ctx.brokers.call(
             self.namespace, "UpsertFlowTemplate", lambda admin: admin.upsert_flow_template(request)
         )
-        owner, runs = response.template.owner, response.template.runs
+        owner = response.template.owner
+        runs = response.template.runs
         try:
             await revisions.adopt(ctx, resource, runs.outdated_spec_hashes)
         except KubeError as error:
+            # A denial is harmless unless some runs still need an older revision.
             if runs.outdated_spec_hashes or not error.is_denied:
                 raise
-        warnings = [*map(self.with_manifest_fields, response.template.warnings), *self._pitfalls()]
-        is_edit = resource.status.get("appliedHash", owner.spec_hash) != owner.spec_hash
-        warnings[:0] = await self._check_version(owner.spec_hash, is_edit=is_edit)
+        spec_warnings = [*map(self.with_manifest_fields, response.template.warnings), *self._pitfalls()]
+        is_edit = "appliedHash" in resource.status and resource.status["appliedHash"] != owner.spec_hash
+        version_warnings = await self._check_version(owner.spec_hash, is_edit=is_edit)
         dry_run = ctx.registry.dry_run(resource.key)
-        warnings[:0] = filter(None, (dry_run.denial, dry_run.warning))
+        pod_warnings = [message for message in (dry_run.denial, dry_run.warning) if message]
+        warnings = [*pod_warnings, *version_warnings, *spec_warnings]
         warnings = [warning[: conditions.MAX_MESSAGE] for warning in warnings[:MAX_WARNINGS]]
+        # A broker without this feature does not look for warnings. None keeps the status from claiming that it did.
+        is_unchecked = self.broker.lacks("graph_composition") and not warnings
         stored = Stored(
             owner.uid,
             owner.generation,
             owner.spec_hash,
-            warnings=None if self.broker.lacks("graph_composition") and not warnings else tuple(warnings),
+            warnings=None if is_unchecked else tuple(warnings),
             outdated_runs=runs.outdated,
             uncounted_runs=runs.uncounted,
         )
@@ -96,6 +103,10 @@ class TemplateKind(Kind):
         await ctx.brokers.call(namespace, "DeleteFlowTemplate", lambda admin: admin.delete_flow_template(request))
 
     async def complete_status(self, status: dict[str, Any] | None, stored: Stored | None) -> dict[str, Any] | None:
+        """Add the current warnings and the last run to the status, and delete the revisions that no run needs.
+
+        If `status` is None, start from the resource's existing status.
+        """
         resource = self.resource
         await revisions.delete_if_orphaning(self.ctx, resource)
         if resource.is_paused or resource.deleting:
@@ -104,16 +115,21 @@ class TemplateKind(Kind):
         if stored is not None and stored.last_run:
             status["lastRun"] = stored.last_run
         has_run_counts = {"outdatedRuns", "uncountedRuns"} & {*status, *resource.status}
+        # Only a template with handlers has revisions to delete. The sweep also refreshes the counts of runs.
         if self._had_pool or has_run_counts:
             return await revisions.sweep(self.ctx, resource, status)
         return status
 
     def _with_current_warnings(self, status: dict[str, Any]) -> dict[str, Any]:
         """Refresh the warnings that an edit of another template, or an upgrade of the broker, can change."""
-        outlines, outer = self.ctx.registry.outlines[self.namespace], workspaces.outline(self.resource.spec)
+        # An outline summarizes a template's workspace and the templates that it nests.
+        outlines = self.ctx.registry.outlines[self.namespace]
+        outer = workspaces.outline(self.resource.spec)
         current = [one[: conditions.MAX_MESSAGE] for one in workspaces.sharing_warnings(outer, outlines)]
         current += shared_slots.warnings(outer, outlines)
-        current += [_NO_NOTICES] if self.ctx.misses_failed_runs(model.FLOW_TEMPLATE, self.broker) else []
+        if self.ctx.misses_failed_runs(model.FLOW_TEMPLATE, self.broker):
+            current.append(_NO_NOTICES)
+        # The prefixes identify the old versions of those warnings. All other warnings are kept.
         prefixes = (workspaces.WARNING_PREFIX, shared_slots.WARNING_PREFIX, _NO_NOTICES)
         others = [one for one in status.get("warnings", ()) if not one.startswith(prefixes)]
         if definition.is_applied(self.resource):
@@ -124,6 +140,7 @@ class TemplateKind(Kind):
         return status | {"warnings": [*current, *others][:MAX_WARNINGS]}
 
     def _pitfalls(self) -> list[str]:
+        """Return warnings about parts of the spec that are valid but probably mistakes."""
         return [f"spec.{warning}"[: conditions.MAX_MESSAGE] for warning in pitfalls.of_template(self.resource.spec)]
 
     def verdict(self, error: errors.AnvilError) -> Verdict:
