@@ -35,6 +35,7 @@ async def show_form(context: Context) -> Response:
 
 
 async def _done_form(context: Context) -> Response:
+    """Show the form that marks a step as done, with what would run next and the other failed steps to choose from."""
     job = (await context.admin.get_job(job_api.GetJobRequest(job_id=context.param("id")))).job
     effect, other_failed = await retries.plan_done(context, job)
     path = await step_path(context, job, {})
@@ -94,7 +95,9 @@ async def _save_limits(context: Context, form: Mapping[str, str]) -> str:
 
 
 async def _save_payload(context: Context, form: Mapping[str, str]) -> str:
-    job_id, data = context.param("id"), _json(form, "payload")
+    """Replace a job's payload, and retry the job if it has finished. Return the confirmation."""
+    job_id = context.param("id")
+    data = _json(form, "payload")
     revision = _whole_number(form, "revision", "The revision")
     job = (await context.admin.update_job(job_api.UpdateJobRequest(job_id=job_id, data=data, if_revision=revision))).job
     if not job.finished_at_ms:
@@ -124,8 +127,10 @@ async def _decide(context: Context, form: Mapping[str, str]) -> str:
 
 
 async def _mark_done(context: Context, form: Mapping[str, str]) -> str:
+    """Mark a step as done, together with the other steps that the user has ticked. Return the confirmation."""
     if not context.param("id"):
         raise HTTPException(400, "The id of the step is required.")
+    # The checkbox of each other step is named "also-" followed by its ID.
     others = [name.removeprefix("also-") for name in form if name.startswith("also-")]
     result_json = _json(form, "result").decode() if form.get("result", "").strip() else ""
     if others and result_json:

@@ -19,17 +19,22 @@ _RETRY_FROM: Final = "retry from"
 
 
 async def send_job_retry(context: Context, request: job_api.RetryJobRequest) -> job_api.RetryJobResponse:
+    """Retry a job. Raises FailedPrecondition instead if the retry would need files from a deleted workspace."""
     await lost_files.check(context.admin, request, retry_from=_RETRY_FROM)
     return await context.admin.retry_job(request)
 
 
 async def _send_flow_retry(context: Context, request: flow_api.RetryFlowRequest) -> flow_api.RetryFlowResponse:
+    """Retry a flow. Raises FailedPrecondition instead if the retry would need files from a deleted workspace."""
     await lost_files.check(context.admin, request, retry_from=_RETRY_FROM)
     return await context.admin.retry_flow(request)
 
 
 def warnings(later_steps: Sequence[str], others: Sequence[str]) -> str:
-    """Return the sentences to append to the confirmation of a retry."""
+    """Return the sentences to append to the confirmation of a retry, each with a leading space.
+
+    `later_steps` had already run and are not undone. `others` are the broker's other warnings.
+    """
     return formats.later_steps(later_steps) + "".join(f" Warning: {text}." for text in others)
 
 
@@ -56,6 +61,7 @@ async def retry_flow(context: Context, flow_id: str) -> str:
 
 
 async def retry_step(context: Context, job_id: str) -> str:
+    """Retry a step and the steps after it, and return the confirmation."""
     response = await send_job_retry(context, job_api.RetryJobRequest(job_id=job_id))
     if response.state in (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED):
         return "The step was reset, but its conditions or inputs still keep it from running."
@@ -63,6 +69,7 @@ async def retry_step(context: Context, job_id: str) -> str:
 
 
 async def mark_done(context: Context, flow_id: str, steps: Sequence[str], result_json: str) -> str:
+    """Mark steps as done and retry the rest of their flow. Return the confirmation."""
     request = flow_api.RetryFlowRequest(flow_id=flow_id, done_result_json=result_json)
     retry_plans.set_done(request, steps)
     response = await _send_flow_retry(context, request)
@@ -78,8 +85,10 @@ async def mark_done(context: Context, flow_id: str, steps: Sequence[str], result
 
 
 async def describe_flow_retry(context: Context) -> str:
+    """Say what a retry of the flow in the URL would run again, before the user confirms it."""
     flow_id = context.param("id")
     flow = await context.admin.get_flow(flow_api.GetFlowRequest(job_id=flow_id, depth=1))
+    # A flow whose root is an ordinary job is a tree of jobs, and has no steps to name.
     if not flow.root.job.jobless:
         counts = flow.counts
         return f"{formats.plural(counts.failed + counts.cancelled, 'failed or cancelled job')} will run again."
@@ -93,7 +102,10 @@ async def describe_step_retry(context: Context) -> str:
 
 
 async def _name_steps(context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest) -> str:
-    """Return the sentences that name the steps of a retry, or say why it would be refused."""
+    """Ask the broker what a retry would do, and return sentences that name its steps or say why it would be refused.
+
+    The result is empty if the broker is too old to preview a retry.
+    """
     if retry_plans.FEATURE not in context.info.features:
         return ""
     try:
@@ -107,7 +119,7 @@ async def _name_steps(context: Context, request: flow_api.RetryFlowRequest | job
 
 
 def describe_steps(steps: Sequence[flow_api.PlannedStep]) -> str:
-    """Return the sentences that name the steps which will run, and those of them that have completed."""
+    """Return sentences that name the steps that a retry will run, and point out those that have completed before."""
     if not steps:
         return " No step will run."
     text = f" These steps will run: {retry_plans.list_names([retry_plans.name_of(step) for step in steps])}."
@@ -117,10 +129,14 @@ def describe_steps(steps: Sequence[flow_api.PlannedStep]) -> str:
 
 
 async def plan_done(context: Context, step: types.Job) -> tuple[str, list[flow_api.PlannedStep]]:
-    """Describe what runs if only this step is marked as done, and return the failed steps that can be marked with it."""
+    """Preview marking one step as done. Both results are empty if the broker cannot preview it or would refuse it.
+
+    Returns:
+        Sentences that name the steps that would run, and the other failed steps that can be marked as done too.
+    """
     if retry_plans.FEATURE not in context.info.features:
         return "", []
-    # A completed step is repaired by giving it a result, and the plan is the same for every result.
+    # A step that has already completed needs a result to be marked. Any result gives the same plan, so send "null".
     request = flow_api.RetryFlowRequest(flow_id=step.flow_id, done_step=step.job_id, done_result_json="null")
     # If the retry is rejected, submitting the form shows the reason.
     with suppress(errors.FailedPrecondition):

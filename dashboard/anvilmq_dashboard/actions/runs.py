@@ -75,6 +75,7 @@ async def show_form(context: Context) -> Response:
         flow = await context.admin.get_flow(flow_api.GetFlowRequest(job_id=flow_id, depth=1, include_source=True))
         defaults = run_parameters.split(flow.defaults_json)
         earlier = defaults | run_parameters.split(flow.parameters_json)
+        # The notice explains where the form differs from that run.
         if fields and not flow.parameters_json:
             notice = "The parameters of that run were not recorded, so these are the defaults."
         else:
@@ -97,7 +98,7 @@ def _render(
     time_notice: str = "",
     status: int = 200,
 ) -> Response:
-    """Show the form. `problems` are by the name of an input."""
+    """Show the form. `form` has the text of each input, and `problems` has its error message, both by input name."""
     return context.render(
         "run.html",
         status=status,
@@ -111,7 +112,7 @@ def _render(
 
 
 async def _repeat_time(context: Context, flow: flow_api.GetFlowResponse) -> tuple[dict[str, str], str]:
-    """Return the inputs that repeat the time of a run, and a sentence that names its date."""
+    """Return the form inputs that give a new run the same time as an earlier one, and a notice that explains them."""
     run_time = flow.run_time
     if not run_time.at_ms:
         return {}, "This broker is too old to repeat a run's time, so the new run is for today."
@@ -127,6 +128,7 @@ async def _repeat_time(context: Context, flow: flow_api.GetFlowResponse) -> tupl
 
 
 async def _scheduler_zone(context: Context, name: str) -> str:
+    """Return a scheduler's time zone, or an empty string if the scheduler is gone or the user may not read it."""
     with suppress(errors.NotFound, errors.PermissionDenied):
         response = await context.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name=name))
         return response.scheduler.spec.schedule.time_zone
@@ -134,14 +136,18 @@ async def _scheduler_zone(context: Context, name: str) -> str:
 
 
 def _run_time_ms(text: str, time_zone: str) -> int:
-    """Convert the form's time. Raises InvalidOption."""
+    """Convert the form's ISO date or time to Unix milliseconds. Raises InvalidOption.
+
+    An empty input gives 0, which asks the broker for the current time.
+    """
     if not text:
         return 0
     try:
         at = datetime.fromisoformat(text)
     except ValueError:
         raise run_times.InvalidOption("at", "enter a date or a time, such as 2030-01-31 or 2030-01-31T09:30") from None
-    return run_times.to_request_ms(at if len(text) > len("YYYY-MM-DD") else at.date(), time_zone)
+    has_time_of_day = len(text) > len("YYYY-MM-DD")
+    return run_times.to_request_ms(at if has_time_of_day else at.date(), time_zone)
 
 
 def _describe_changes(fields: list[Field], used: dict[str, str], defaults: dict[str, str], *, is_recorded: bool) -> str:
@@ -162,11 +168,15 @@ def _describe_changes(fields: list[Field], used: dict[str, str], defaults: dict[
 
 
 async def start(context: Context) -> Response:
-    fields, form = await _fields(context), dict(await context.form())
-    values, problems, notice = {}, {}, ""
+    """Start a run from the submitted form and redirect to it, or show the form again with its problems."""
+    fields = await _fields(context)
+    form = dict(await context.form())
+    values: dict[str, msgspec.Raw] = {}
+    problems: dict[str, str] = {}
+    notice = ""
     for field in fields:
         try:
-            # The form lacks a parameter that was added after it was opened.
+            # A parameter that was added after the form was opened has no input, and gets its default.
             text = form.setdefault(field.name, field.to_text(field.parameter.default_json))
             values[field.parameter.name] = field.to_json(text)
         except ValueError as error:
@@ -190,6 +200,7 @@ async def start(context: Context) -> Response:
             notice = "This form has already started a run with other values. Submit it again to start another run."
             form["run_key"] = _new_run_key()
         except errors.InvalidArgument as error:
+            # Show the broker's error beside the input that caused it.
             name = error.metadata.get("parameter", "")
             request_field = error.metadata.get("field", "")
             if name in values:

@@ -24,11 +24,14 @@ _PAST: Final = {
 
 
 async def perform(context: Context) -> Response:
-    verb, past = context.param("verb"), context.choice("verb", _PAST)
+    """Apply the action in the URL to each selected job, and report how many succeeded and the first refusal."""
+    verb = context.param("verb")
+    past = context.choice("verb", _PAST)
     job_ids = list(dict.fromkeys(value for name, value in await context.form() if name == "job"))
     if not 1 <= len(job_ids) <= _MAX_JOBS:
         raise HTTPException(400, f"Select from 1 to {_MAX_JOBS} jobs.")
     action = single.ACTIONS[f"{verb}-job"]
+    # An action that has a description needs the user's confirmation first.
     if action.describe and not context.param("confirmed"):
         return context.render("selection.html", verb=verb, job_ids=job_ids)
     rejected = []

@@ -91,9 +91,11 @@ class _Server:
         self._checked_until = -math.inf
 
     async def handle(self, operation: Operation, request: Request) -> Response:
+        """Run one operation with the caller's token, and turn any refusal or broker error into an error response."""
         try:
             query = inputs.query(request.scope["query_string"], operation.options)
             with ExitStack() as held, acting_as(token=inputs.token(request.headers)):
+                # The request and its body count toward the server's limits until `held` closes.
                 self._requests[operation.method].take(1)
                 held.callback(self._requests[operation.method].release, 1)
                 body = await self._read(request, held)
@@ -140,8 +142,9 @@ def _check_size(size: int) -> None:
 
 
 def _translate(error: errors.AnvilError) -> Problem:
-    if not (isinstance(error, errors.CallError) and error.reason):
-        # The error comes from the connection, and its message names the broker's address.
+    """Convert an error from the broker to an HTTP error whose message uses the HTTP API's names."""
+    if not isinstance(error, errors.CallError) or not error.reason:
+        # Without a reason, the error comes from the connection. Its message would reveal the broker's address.
         return Problem(
             503, "UNAVAILABLE", "the server could not reach its broker; repeat the request with the same key"
         )

@@ -45,7 +45,11 @@ class Input(NamedTuple):
             raise invalid(name, str(error)) from None
 
     def key(self) -> str:
-        """Return the idempotency key, or an empty string."""
+        """Return the idempotency key, or an empty string if the request has none.
+
+        With `?key=body`, it is a hash of the body. Otherwise, it comes from the header that `?keyHeader` names, which
+        is then required, or from the optional Idempotency-Key header.
+        """
         if "key" in self.query:
             if self.query["key"] != "body" or "keyHeader" in self.query:
                 raise invalid("key", "must be 'body', and cannot be combined with keyHeader")
@@ -54,9 +58,11 @@ class Input(NamedTuple):
         if not self._can_store(name):
             raise invalid("keyHeader", "must name a header that identifies the delivery, such as X-Delivery-Id")
         values = self.headers.getlist(name)
-        if (values or "keyHeader" in self.query) and not (len(values) == 1 and values[0]):
+        if not values and "keyHeader" not in self.query:
+            return ""
+        if len(values) != 1 or not values[0]:
             raise invalid(name, "this header must be sent once, with a value that identifies the delivery")
-        return values[0] if values else ""
+        return values[0]
 
     def payload(self) -> tuple[bytes, str]:
         """Return the body and its content type, which is empty for JSON."""
@@ -71,10 +77,18 @@ class Input(NamedTuple):
         return self.body, content_type
 
     def parameters(self) -> str:
-        """Return the parameters of a run as a JSON object."""
+        """Return the parameters of a run as a JSON object.
+
+        The body is an object of parameters, or with `?body=NAME`, the value of that one parameter. The query adds more:
+        `param.NAME=TEXT`, `param.NAME:=JSON`, and `header.NAME=HEADER` for the value of a request header.
+        """
         if "body" in self.query:
             data, content_type = self.payload()
-            values = {self.query["body"]: _raw(_text(data) if content_type else data or b"null", "body")}
+            if content_type:
+                data = _text(data)  # A body that is not JSON becomes a JSON string.
+            elif not data:
+                data = b"null"
+            values = {self.query["body"]: _raw(data, "body")}
         else:
             try:
                 values = msgspec.json.decode(self._json() if self.body else b"{}", type=_Parameters) or {}
@@ -95,19 +109,26 @@ class Input(NamedTuple):
         return msgspec.json.encode(values, order="sorted").decode()
 
     def _header(self, field: str, name: str) -> str:
-        """Return the header that a query parameter names. Falling back to a default could start the wrong work."""
+        """Return the value of the header `name`, which the query parameter `field` asks for.
+
+        A missing header is an error, because falling back to the parameter's default could start the wrong work.
+        """
         if not self._can_store(name):
             raise invalid(field, "must name a header that holds no credentials, such as X-GitHub-Event")
         values = self.headers.getlist(name)
         if len(values) != 1:
             raise invalid(name, f"this header must be sent once, because {field} names it")
         try:
+            # Starlette decodes headers as Latin-1, so recover the bytes and decode them as UTF-8.
             return values[0].encode("latin-1").decode()
         except UnicodeDecodeError:
             raise invalid(name, "must be UTF-8 text to become a parameter") from None
 
     def _can_store(self, header: str) -> bool:
-        """Keys and parameters are visible to anyone who can read the job, so they must not hold credentials."""
+        """Return whether a header's name is valid, and is not that of a header with credentials.
+
+        Its value would become a key or a parameter, which anyone who can read the job can see.
+        """
         is_secret = header.lower() in (*_CREDENTIALS, self.token_header.lower())
         return re.fullmatch(r"[A-Za-z0-9_-]+", header) is not None and not is_secret
 
@@ -131,7 +152,10 @@ def token(headers: Headers) -> str:
 
 
 def query(text: bytes, known: Collection[str]) -> dict[str, str]:
-    """Parse a query string. A known name that ends with a dot is a prefix."""
+    """Parse a query string, and reject unknown or repeated names.
+
+    An entry of `known` that ends with a dot, such as `param.`, allows every name that starts with it.
+    """
     try:
         pairs = parse_qsl(text.decode(), keep_blank_values=True, errors="strict")
     except ValueError:

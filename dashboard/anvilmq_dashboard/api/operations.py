@@ -58,6 +58,7 @@ async def _add_job(admin: Admin, request: Input) -> Response:
 
 
 async def _run_template(admin: Admin, request: Input) -> Response:
+    """Start a run of a template. If a parameter was sent as text but needs another type, say how to send JSON."""
     message = flow_template_service_pb2.RunFlowTemplateRequest(
         template=request.path["name"], parameters_json=request.parameters(), run_key=request.key()
     )
@@ -69,9 +70,11 @@ async def _run_template(admin: Admin, request: Input) -> Response:
         field = PARAMETER + name
         if expected and field in request.query:
             raise invalid(field, f"must be {expected}; to send JSON instead of text, write {field}:=VALUE") from error
-        if expected and name == request.query.get("body") and request.payload()[1]:
-            problem = f"parameter {name} must be {expected}, but a body of this type is text; send application/json"
-            raise invalid("Content-Type", problem) from error
+        if expected and name == request.query.get("body"):
+            _, content_type = request.payload()
+            if content_type:  # It is empty for JSON.
+                problem = f"parameter {name} must be {expected}, but a body of this type is text; send application/json"
+                raise invalid("Content-Type", problem) from error
         raise
     return _accepted(run.flow_id, existing=run.existing)
 
@@ -100,6 +103,7 @@ async def _reject_step(admin: Admin, request: Input) -> Response:
 
 
 async def _get_job(admin: Admin, request: Input) -> Response:
+    """Wait up to `?wait` for a job to finish. Respond with its state, and its outcome or what it is waiting for."""
     if (wait_ms := request.duration_ms("wait")) > MAX_WAIT_MS:
         raise invalid("wait", "must be at most 60s; repeat the request to wait longer")
     message = job_service_pb2.WaitJobRequest(job_id=request.path["id"], wait_ms=wait_ms, view=types_pb2.JOB_VIEW_FULL)

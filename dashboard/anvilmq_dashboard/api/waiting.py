@@ -15,7 +15,7 @@ _WAITS_FOR_OTHERS: Final = (types_pb2.WAIT_REASON_STEPS, types_pb2.WAIT_REASON_C
 
 
 async def explain(admin: Admin, job_id: str) -> dict[str, str] | None:
-    """Return the `waiting` field, or None if the job itself is running.
+    """Return the response's `waiting` field, or None if the job itself is running, has finished or cannot be read.
 
     A run waits for its steps, so this follows them inwards to the job that holds it up.
     """

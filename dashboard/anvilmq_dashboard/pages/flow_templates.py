@@ -39,9 +39,15 @@ async def index(context: Context) -> Response:
 
 
 async def show(context: Context) -> Response:
+    """Show a template's steps, a grid of their states in its recent runs, its schedulers and its manifest."""
     response = await context.admin.get_flow_template(template_api.GetFlowTemplateRequest(name=context.param("name")))
-    template, runs = response.template, list[flow_api.FlowTree]()
-    for root in (await _recent_runs(context, template.name))[: 1 + _MAX_CELLS // template.node_count]:
+    template = response.template
+    recent = await _recent_runs(context, template.name)
+    # The grid has a cell for each step of each run, so a large template shows fewer runs.
+    max_runs = 1 + _MAX_CELLS // template.node_count
+    runs: list[flow_api.FlowTree] = []
+    for root in recent[:max_runs]:
+        # A graph has a jobless root, and its steps are one level below it. A tree of jobs is read in full.
         request = flow_api.GetFlowRequest(job_id=root.job_id, depth=2 if root.jobless else 30, max_children=1_000)
         with suppress(errors.NotFound):
             runs.append((await context.admin.get_flow(request)).root)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from typing import Final
 
 from starlette.responses import Response
@@ -21,12 +22,20 @@ _PAGE_SIZE: Final = 20
 
 
 async def index(context: Context) -> Response:
+    """List the flows that match the filters in the URL."""
     is_running = context.param("state") == "running"
     is_awaiting = context.param("state") == "awaiting_approval"
+    root_states: Sequence[types.JobState]
+    if is_running:
+        root_states = flow_steps.RUNNING_STATES
+    elif is_awaiting:
+        root_states = []  # This is not a job state, and has its own field in the request.
+    else:
+        root_states = filters.states(context)
     request = flow_api.ListFlowsRequest(
         queue=context.param("queue"),
         template=context.param("template"),
-        root_states=flow_steps.RUNNING_STATES if is_running else [] if is_awaiting else filters.states(context),
+        root_states=root_states,
         created_after_at_ms=filters.instant_ms(context, "after"),
         created_before_at_ms=filters.instant_ms(context, "before"),
         awaiting_approval=is_awaiting,
@@ -35,7 +44,8 @@ async def index(context: Context) -> Response:
     )
     page, queues = await asyncio.gather(context.admin.list_flows(request), lookups.list_queues(context))
     flows = await run_parameters.fetch(context.admin, [root.job_id for root in page.roots])
-    counts, labels = {flow.flow_id: flow.counts for flow in flows}, run_parameters.labels(flows)
+    counts = {flow.flow_id: flow.counts for flow in flows}
+    labels = run_parameters.labels(flows)
     return context.render(
         "flows.html", page=page, counts=counts, labels=labels, times=run_times.by_flow(flows), queues=queues.queues
     )
@@ -87,11 +97,13 @@ async def log(context: Context) -> Response:
 
 
 async def _show_graph(context: Context, root: flow_api.FlowTree, run: run_details.RunDetails) -> Response:
+    """Show the steps of a graph, or the items of a loop, on a timeline. Only a graph also gets a diagram."""
     if root.truncated:
-        # Items may have displaced some of the steps.
+        # The items of loops may have used up the response's limit, so read again with only the direct children.
         request = flow_api.GetFlowRequest(job_id=root.job.job_id, depth=2, max_children=1_000)
         root = (await context.admin.get_flow(request)).root
-    steps, top = list(flow_steps.outline(root)), flow_steps.FlowStep(root.job.node_key, root, ())
+    steps = list(flow_steps.outline(root))
+    top = flow_steps.FlowStep(root.job.node_key, root, after=())
     start_ms, length_ms = flow_steps.time_range(root, steps, context.info.now_at_ms)
     return context.render(
         "graph.html",

@@ -45,8 +45,11 @@ class RunDetails(NamedTuple):
 
 
 async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
-    root, jobs = flow.root.job, [node.job for node in proto_values.walk(flow.root)]
+    """Collect a run's result, times and parameters, and the logs of its first failed jobs."""
+    root = flow.root.job
+    jobs = [node.job for node in proto_values.walk(flow.root)]
     if root.state == types.JOB_STATE_COMPLETED:
+        # The flow's tree does not include the result.
         root = (await context.admin.get_job(job_api.GetJobRequest(job_id=root.job_id))).job
     failed = [job for job in jobs if job.state == types.JOB_STATE_FAILED and job.starts]
     # The log that explains the failure comes first, before those of optional steps and of clean-up.

@@ -14,7 +14,7 @@ class Problem(Exception):
         self.status, self.reason, self.detail, self.retry_after_s = status, reason, detail, retry_after_s
 
     def response(self, method: str = "") -> JSONResponse:
-        """Build the response to a request with this method."""
+        """Build the error response. `method` is the request's HTTP method, which decides the challenge of a 401."""
         headers = {
             401: {"www-authenticate": "Bearer"},
             # Closing the connection avoids reading the rest of the body.
@@ -26,8 +26,9 @@ class Problem(Exception):
         body = {"title": title, "status": self.status, "reason": self.reason, "detail": self.detail}
         response = JSONResponse(body, self.status, headers.get(self.status), "application/problem+json")
         if self.status == 401 and method == "POST":
-            # Some senders use a URL's password only after this challenge. After a GET, a browser would ask for one and
-            # then send it by itself. Its POST requests are refused for their Origin before they get here.
+            # Some webhook senders send the password in their URL only after a Basic challenge. Only a POST gets one,
+            # because a browser would prompt for a password and then keep sending it. A browser's POST never gets
+            # here, because it is refused for its Origin header.
             response.headers["www-authenticate"] = 'Basic realm="AnvilMQ"'
             response.headers.append("www-authenticate", "Bearer")
         return response

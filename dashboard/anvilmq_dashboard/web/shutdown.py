@@ -19,14 +19,17 @@ class ShutdownMiddleware:
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
         self._open: dict[asyncio.Timeout, str] = {}
+        """The timeout of each open request, with the request's HTTP method."""
         self._is_stopping = False
 
     def stop(self) -> None:
+        """Start the time limit of every open request. Later requests get theirs when they arrive."""
         self._is_stopping = True
         for limit, method in self._open.items():
             _set_limit(limit, method)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a request. If the shutdown interrupts it before its response has begun, respond with 503."""
         has_responded = False
 
         async def send_and_note(message: Message) -> None:
@@ -45,12 +48,13 @@ class ShutdownMiddleware:
                     del self._open[limit]
         except TimeoutError:
             if not limit.expired():
-                raise
+                raise  # The timeout is the application's own.
             if not has_responded:
                 problem = Problem(503, "UNAVAILABLE", "the server is stopping; repeat the request with the same key")
                 await problem.response()(scope, receive, send)
 
 
 def _set_limit(limit: asyncio.Timeout, method: str) -> None:
+    """Make a request time out: a read at once, and a write after the grace period."""
     grace_s = 0 if method in ("GET", "HEAD") else GRACE_S
     limit.reschedule(asyncio.get_running_loop().time() + grace_s)

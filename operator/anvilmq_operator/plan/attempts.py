@@ -46,8 +46,11 @@ def is_complete(job: Live) -> bool:
 def is_under_way(job: Live, job_pods: Sequence[Live]) -> bool:
     """Return whether the Job and its pods are starting or running, so that there is nothing to decide yet."""
     is_ending = pods.is_deleting(job) or ending(job) is not None or exceeded_deadline(job)
+    # A runner adds one of these annotations when it stops the Job's pods.
     is_halted = bool(_annotation(job, VERDICT) or _annotation(job, DISRUPTION))
-    return not (is_ending or is_halted or any(pods.is_deleting(pod) or is_finished(pod) for pod in job_pods))
+    if is_ending or is_halted:
+        return False
+    return not any(pods.is_deleting(pod) or is_finished(pod) for pod in job_pods)
 
 
 def exceeded_deadline(job: Live) -> bool:
@@ -63,16 +66,21 @@ def may_be_running(pod: Live, lost_timeout_s: int, now_ms: int) -> bool:
 
 
 def running_problem(pod: Live, first: str = "") -> tuple[str, str] | None:
-    """Return a reason and a message if a running pod may never succeed. `first` is its template's first container."""
+    """Return a reason and a message if a running pod may never succeed, or else None.
+
+    `first` names the first container of its template, which does the job's work.
+    """
     name = pod["metadata"]["name"]
     states = {container: container_state(pod, container) for container in main_containers(pod)}
     running = [container for container, state in states.items() if "running" in state]
     for container, state in states.items():
-        if running and state.get("terminated", {}).get("exitCode"):
+        exited_with_error = bool(state.get("terminated", {}).get("exitCode"))
+        if running and exited_with_error:
             ended = pods.describe_exit(state["terminated"])
             return "ContainerFailed", f"container {container} of pod {name} {ended}, but {running[0]} is still running"
     if cause := pods.unreachable_cause(pod):
         return "NodeNotReady", cause
+    # The loop above found no failed container, so a first container that has terminated has succeeded.
     if running and "terminated" in states.get(first, {}):
         return "SidecarRunning", (
             f"container {first} of pod {name} has succeeded, but {running[0]} is still running; "
@@ -92,15 +100,18 @@ def has_started(pod: Live) -> bool:
         return True
     init_states = [container_state(pod, name) for name in init_containers(pod, sidecars=False)]
     if any(state.get("terminated", {}).get("exitCode") for state in init_states):
-        return True
+        return True  # An init container has failed, so no other container will start.
     main_states = [container_state(pod, name) for name in main_containers(pod)]
     return all("running" in state or "terminated" in state for state in main_states)
 
 
 def is_starting(pod: Live) -> bool:
-    """Return whether the pod is waiting for Kubernetes. A slow init container is the user's own work."""
-    steps = init_containers(pod, sidecars=False)
-    return not has_started(pod) and not any("running" in container_state(pod, name) for name in steps)
+    """Return whether the pod is waiting for Kubernetes to start a container.
+
+    A running init container does not count as waiting, because it is doing the user's own work.
+    """
+    init_names = init_containers(pod, sidecars=False)
+    return not has_started(pod) and not any("running" in container_state(pod, name) for name in init_names)
 
 
 def start_problem(pod: Live) -> str:
@@ -134,7 +145,7 @@ def failure_record(pod: Live) -> str:
 
 
 def recorded_failure(job: Live) -> Failure | None:
-    """Return the failure that a runner saw before the Job's pod was deleted."""
+    """Return the pod failure that a runner saved in the Job's annotation, or None if there is no readable one."""
     try:
         return msgspec.json.decode(_annotation(job, FAILURE), type=Failure)
     except msgspec.DecodeError:
@@ -142,12 +153,12 @@ def recorded_failure(job: Live) -> Failure | None:
 
 
 def verdict_record(error: HandlerFailed) -> dict[str, str]:
-    """Return the annotation that `recorded_verdict` reads."""
+    """Return the Job annotation that saves why a runner failed the attempt, for `recorded_verdict` to read."""
     return {VERDICT: msgspec.json.encode(_Verdict(error.reason, error.permanent)).decode()}
 
 
 def recorded_verdict(job: Live) -> HandlerFailed | None:
-    """Return the error for which a runner has ended the Job's attempt."""
+    """Return the error with which a runner has already failed the Job's attempt, or None if none is saved on it."""
     try:
         verdict = msgspec.json.decode(_annotation(job, VERDICT), type=_Verdict)
     except msgspec.DecodeError:
@@ -156,9 +167,11 @@ def recorded_verdict(job: Live) -> HandlerFailed | None:
 
 
 def has_failed(job: Live, job_pods: Sequence[Live]) -> bool:
-    """Return whether to report a recorded failure without waiting for Kubernetes to count it.
+    """Return whether the pod failure that is saved on the Job should be reported now.
 
-    Kubernetes does not count a pod that fails just as its Job is suspended, and starts another one later.
+    The runner normally waits until Kubernetes has marked the Job as failed. That may never happen unless the failed
+    pod is still there and is the only one: Kubernetes does not count a pod that fails just as its Job is suspended,
+    and starts another one later.
     """
     will_be_counted = len(job_pods) == 1 and is_finished(job_pods[0]) and not pods.is_deleting(job_pods[0])
     return recorded_failure(job) is not None and (ending(job) is not None or not will_be_counted)
@@ -169,25 +182,32 @@ def _annotation(job: Live, name: str) -> str:
 
 
 def disruption(job: Live, job_pods: Sequence[Live]) -> str:
-    """Describe how the Job's pod was evicted, preempted or deleted before it had finished, or return ""."""
+    """Describe how the Job's newest pod was evicted, preempted or deleted before it finished, or else return "".
+
+    `job_pods` are ordered from oldest to newest. Pass an empty `job` to judge a pod by its own status alone.
+    """
     if recorded_failure(job):
-        return ""
+        return ""  # The pod had already failed by itself.
     if recorded := _annotation(job, DISRUPTION):
         return recorded
     if not job_pods:
-        return "the pod was deleted" if (ending(job) or {}).get("type") == "Failed" else ""
+        is_job_failed = (ending(job) or {}).get("type") == "Failed"
+        return "the pod was deleted" if is_job_failed else ""
     pod = job_pods[-1]
-    metadata, marks = pod["metadata"], (pod.get("status") or {}).get("conditions", ())
+    metadata = pod["metadata"]
+    marks = (pod.get("status") or {}).get("conditions", ())
     mark = next((item for item in marks if item["type"] == "DisruptionTarget" and item["status"] == "True"), None)
     # Kubernetes can mark a pod and then decide not to evict it.
-    if not (pods.is_deleting(pod) or (mark and is_finished(pod))):
+    was_evicted = mark is not None and is_finished(pod)
+    if not pods.is_deleting(pod) and not was_evicted:
         return ""
+    # The disruption began with the mark, or else with the deletion, one grace period before deletionTimestamp.
     began_ms = conditions.parse_ms(mark.get("lastTransitionTime")) if mark else None
     if began_ms is None and (deadline_ms := conditions.parse_ms(metadata.get("deletionTimestamp"))) is not None:
         began_ms = deadline_ms - metadata.get("deletionGracePeriodSeconds", 0) * 1_000
     ends = [container_state(pod, name).get("terminated", {}).get("finishedAt") for name in main_containers(pod)]
     if began_ms and all(end and (conditions.parse_ms(end) or 0) < began_ms for end in ends):
         return ""  # A drain also deletes pods that have already finished.
-    return f"pod {metadata['name']} was " + (
-        f"evicted ({mark.get('reason', 'no reason given')})" if mark else "deleted"
-    )
+    if mark:
+        return f"pod {metadata['name']} was evicted ({mark.get('reason', 'no reason given')})"
+    return f"pod {metadata['name']} was deleted"

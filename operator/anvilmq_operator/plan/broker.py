@@ -88,7 +88,7 @@ class Observed(msgspec.Struct, frozen=True):
 
     @property
     def is_rolled_out(self) -> bool:
-        """Whether every replica is ready and has the current pod template."""
+        """Whether the broker serves, every replica is ready and up to date, and no terminating pod is still ready."""
         # A Deployment does not count a pod that is terminating, which may still be the leader.
         has_leftover = any(pods.is_deleting(pod) and pods.pod_is_ready(pod) for pod in self.replicas)
         return self.workload is not None and self.serves and rollout.is_complete(self.workload) and not has_leftover

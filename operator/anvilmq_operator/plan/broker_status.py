@@ -55,7 +55,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int) -> dict[str, Any]:
-    """Build the status of a reconciled Broker."""
+    """Build the status of a reconciled Broker, by updating its previous status."""
     ready = _ready(observed, broker, outcome, now_ms)
     desired = [ready, *_progress(observed, broker, outcome, ready, now_ms)]
     desired.append(conditions.suspended(Reason.SPEC_SUSPENDED if _is_suspended(observed, broker) else Reason.ACTIVE))
@@ -75,8 +75,10 @@ def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, n
     if outcome.restore_held_at_ms:
         result["restoreHoldTime"] = conditions.rfc3339(outcome.restore_held_at_ms)
     elif outcome.version:
+        # Only a broker that has responded shows that the hold is over.
         result.pop("restoreHoldTime", None)
     previous_backup = result.pop("backup", None)
+    # If the state of backups was not fetched this time, keep the last known one.
     backup = previous_backup if outcome.storage is None else _backup(outcome.storage)
     if backup and broker.spec.backup is not None:
         result["backup"] = backup
@@ -104,11 +106,16 @@ def with_reason(status: dict[str, Any]) -> dict[str, Any]:
         (Condition.DATABASE_AVAILABLE, Status.FALSE),
         (Condition.READY, Status.FALSE),
     )
-    reasons = [
-        item["reason"] for name, value in by_priority if (item := conditions.find(status, name)).get("status") == value
-    ]
-    if (progress := conditions.reason_of(status, Condition.RECONCILING)) != Reason.DONE:
-        reasons.insert(0 if progress == Reason.PAUSED else len(reasons), progress)
+    reasons: list[str] = []  # The most important comes first.
+    for name, unhealthy_status in by_priority:
+        condition = conditions.find(status, name)
+        if condition.get("status") == unhealthy_status:
+            reasons.append(condition["reason"])
+    progress = conditions.reason_of(status, Condition.RECONCILING)
+    if progress == Reason.PAUSED:
+        reasons.insert(0, progress)  # During a pause, the other conditions may be outdated.
+    elif progress != Reason.DONE:
+        reasons.append(progress)
     if conditions.reason_of(status, Condition.UP_TO_DATE) == Reason.UPGRADE_FAILED:
         reasons.append(Reason.UPGRADE_FAILED)
     if "restoreHoldTime" in status:
@@ -244,19 +251,23 @@ def _progress(
 def _reconciling(
     observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, ready: DesiredCondition, now_ms: int
 ) -> DesiredCondition:
+    """Build the Reconciling condition from the first thing that is still in progress, or report that all is done.
+
+    A broker runs as a Deployment on PostgreSQL, and as a StatefulSet on a volume.
+    """
     if state := migration.progress(observed, broker):
         return conditions.reconciling(active=True, reason=Reason.MIGRATING, message=state.message)
     if ready.status is Status.FALSE and not broker.spec.suspend:
         return _until_deadline(observed, Condition.READY, Reason.PROGRESSING, ready.message, now_ms)
     if outcome.connection_error:
         return _until_deadline(observed, Condition.REACHABLE, Reason.RETRYING, outcome.connection_error, now_ms)
-    if observed.deployment and (
-        update := rollout.progress(observed.deployment, _unready_message(observed, broker, outcome))
-    ):
-        return update
+    if observed.deployment:
+        update = rollout.progress(observed.deployment, _unready_message(observed, broker, outcome))
+        if update:
+            return update
     if plan.is_resizing(observed) and not observed.deployment:
         return conditions.reconciling(active=True, reason=Reason.RESIZING, message="the volume is being expanded")
-    if outcome.acted or not (observed.deployment or pods.is_settled(observed.stateful_set)):
+    if outcome.acted or (not observed.deployment and not pods.is_settled(observed.stateful_set)):
         return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message="a rollout is in progress")
     if outcome.awaited:
         return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message=outcome.awaited)

@@ -131,7 +131,8 @@ def decide(
         return Step()
     if resource.is_paused:
         return Step(status=view.paused_status(resource, now_ms))
-    # Without a Broker, no other status would show that the definition has stopped working.
+    # If the Broker is missing and cannot be created, an applied definition must not stay Ready, because no other
+    # status would show that it has stopped working.
     synced = is_applied(resource) and not broker.missing_cause
     if synced and not drifted and not needs_warnings(resource, broker):
         return Step(status=_synced_status(resource, stored, now_ms))
@@ -143,7 +144,7 @@ def decide(
     if feature := _missing_feature(resource, broker):
         return Step(status=failed(resource, view.unless_upgrading(_too_old(feature, broker), broker), now_ms))
     if rejected == rejection(resource, broker) and _is_stalled(resource):
-        return Step()
+        return Step()  # The broker has already rejected this very request, and the status says so.
     return Step(send=True)
 
 
@@ -163,14 +164,20 @@ def rejection(resource: model.Resource, broker: BrokerView) -> Rejection:
 
 
 def uses_templates(resource: model.Resource) -> bool:
-    """Return whether a JobScheduler or FlowTemplate is valid only as long as it matches another template."""
+    """Return whether a resource refers to a FlowTemplate, so that an edit of that template can make it invalid.
+
+    That is true of a JobScheduler that runs a flow, and of a FlowTemplate that has a nested template.
+    """
     if resource.key.kind == model.FLOW_TEMPLATE:
         return bool(workspaces.outline(resource.spec).nested)
     return resource.key.kind == model.JOB_SCHEDULER and "flow" in resource.spec
 
 
 def is_lasting(resource: model.Resource, verdict: verdicts.Verdict) -> bool:
-    """Return whether a final rejection depends on no other resource, so that the same request would fail again."""
+    """Return whether a rejected definition would be rejected again for as long as it is not edited.
+
+    A name conflict, or a mismatch with a template that it uses, can be fixed by changing the other resource.
+    """
     return verdict.reason is not Reason.NAME_CONFLICT and not uses_templates(resource)
 
 
@@ -260,14 +267,20 @@ def _too_old(feature: str, broker: BrokerView) -> verdicts.Verdict:
 
 
 def _with_hash(resource: model.Resource, status: dict[str, Any], stored: Stored, now_ms: int) -> dict[str, Any]:
+    """Add the applied hash to a status, and the details of its kind: a template's summary, or a scheduler's runs."""
     status["appliedHash"] = stored.spec_hash
-    if resource.key.kind == model.FLOW_TEMPLATE:
-        status = {name: value for name, value in status.items() if name != "warnings" or stored.warnings is None}
-        if stored.outdated_runs is not None:
-            status = with_run_counts(status, stored.outdated_runs, stored.uncounted_runs)
-        is_checked = stored.warnings or (stored.warnings is not None and _has_conditions(resource))
-        return status | _shape(resource) | ({"warnings": list(stored.warnings or ())} if is_checked else {})
-    return with_runs(resource, status, stored, now_ms)
+    if resource.key.kind != model.FLOW_TEMPLATE:
+        return with_runs(resource, status, stored, now_ms)
+    if stored.outdated_runs is not None:
+        status = with_run_counts(status, stored.outdated_runs, stored.uncounted_runs)
+    status = status | _shape(resource)
+    if stored.warnings is None:
+        return status  # The broker has not checked the template this time, so any earlier warnings stay.
+    status.pop("warnings", None)
+    # For a template with `when` conditions, even an empty list is kept, so that `needs_warnings` sees the check.
+    if stored.warnings or _has_conditions(resource):
+        status["warnings"] = list(stored.warnings)
+    return status
 
 
 def with_runs(resource: model.Resource, status: dict[str, Any], stored: Stored, now_ms: int) -> dict[str, Any]:
@@ -310,7 +323,10 @@ def pins_runs(resource: model.Resource) -> bool:
 
 
 def with_run_counts(status: dict[str, Any], outdated: int, uncounted: int) -> dict[str, Any]:
-    """Return a template's status with its runs on older revisions, and outside its limit. Zeros are omitted."""
+    """Return a template's status with new counts of its runs. A count of zero is left out.
+
+    `outdated` runs are on older revisions. `uncounted` runs do not count toward the template's concurrency limit.
+    """
     counts = {"outdatedRuns": outdated, "uncountedRuns": uncounted}
     others = {key: value for key, value in status.items() if key not in counts}
     return others | {key: count for key, count in counts.items() if count}

@@ -53,14 +53,18 @@ def current_image(observed: Observed) -> str:
 
 
 def updated(changes: Changes, observed: Observed, spec: model.BrokerSpec, image: str, now_ms: int) -> Changes:
-    """Return the changes of a Broker that should have `image`."""
+    """Return the history of image changes, newest first, for a Broker that should now have `image`.
+
+    If its workload has another image, the first entry is that change, and says why if no backup can precede it.
+    """
     current = current_image(observed)
     changes = with_applied(changes, current)
     # A change that was given up is dropped. If it is requested again, it needs a fresh backup.
     earlier = tuple(change for change in changes if change.applied)
     if current in ("", image):
-        return earlier
+        return earlier  # The Broker is new, or already has the image.
     if changes and not changes[0].applied and (changes[0].previous_image, changes[0].image) == (current, image):
+        # This change is already recorded. Only an outage at the time of the request skips its backup.
         change = changes[0]
         cause = _lasting_obstacle(observed, spec)
     else:
@@ -72,27 +76,30 @@ def updated(changes: Changes, observed: Observed, spec: model.BrokerSpec, image:
 
 
 def with_applied(changes: Changes, current: str) -> Changes:
-    """Mark the latest change once the workload has its image."""
+    """Mark the newest change as applied if the workload's `current` image is its image and it awaits no backup."""
     if not changes or changes[0].image != current or changes[0].is_pending:
         return changes
     return (msgspec.structs.replace(changes[0], applied=True), *changes[1:])
 
 
 def is_restarting(observed: Observed, spec: model.BrokerSpec, now_ms: int) -> bool:
-    """Return whether a broker that cannot be backed up now probably can soon, for example after a drain."""
+    """Return whether the broker is down but expected back soon, as after a drain, so that a backup can wait for it."""
     status = observed.broker.status
     if observed.serves or _lasting_obstacle(observed, spec):
         return False
     if "version" not in status or conditions.is_true(status, Condition.STALLED):
-        return False
+        return False  # It has never responded, or it needs the user's help.
     if conditions.is_true(status, Condition.READY):
-        return True
+        return True  # It has only just stopped, and the status does not show that yet.
     unready_ms = conditions.parse_ms(conditions.find(status, Condition.READY).get("lastTransitionTime")) or 0
     return now_ms - unready_ms < RESTART_MS
 
 
 def has_backup_location(observed: Observed, spec: model.BrokerSpec) -> bool:
-    """Return whether the pod template has the location in `spec.backup`, which may be as new as the image."""
+    """Return whether the StatefulSet's pod template already has the location from `spec.backup`.
+
+    It may not, because one edit can change both the location and the image.
+    """
     if observed.stateful_set is None:
         return False
     expected = {"name": backup.LOCATION, "value": backup.settings(spec.backup).get(backup.LOCATION)}
@@ -106,8 +113,9 @@ def can_back_up(observed: Observed, spec: model.BrokerSpec) -> bool:
 
 
 def _lasting_obstacle(observed: Observed, spec: model.BrokerSpec) -> str:
+    """Return why the operator cannot back up this Broker however long it waits, or an empty string."""
     if observed.deployment is not None:
-        return "the data is in PostgreSQL"
+        return "the data is in PostgreSQL"  # Only such a broker runs as a Deployment.
     if spec.backup is None:
         return "spec.backup is not set"
     if spec.suspend:
@@ -116,5 +124,6 @@ def _lasting_obstacle(observed: Observed, spec: model.BrokerSpec) -> str:
 
 
 def _outage(observed: Observed) -> str:
+    """Return the reason for skipping a backup if the broker is down or unreachable, or else an empty string."""
     is_unreachable = conditions.reason_of(observed.broker.status, Condition.REACHABLE) == Reason.UNREACHABLE
     return "the broker was not responding" if is_unreachable or not observed.serves else ""

@@ -59,7 +59,10 @@ class Notice(msgspec.Struct, frozen=True):
 
 
 def by_priority(changes: Iterable[Change]) -> list[Change]:
-    """Put the Broker first and recoveries last. The other kinds take turns, so that none crowds out another."""
+    """Order changes: the Broker's first, then other resources' problems, then recoveries.
+
+    Within each rank, the kinds of resource alternate, so that one kind cannot fill a notice that is cut short.
+    """
     groups: defaultdict[int, defaultdict[str, list[Change]]] = defaultdict(lambda: defaultdict(list))
     for change in sorted(changes, key=lambda change: change.subject.key):
         groups[_rank(change)][change.subject.key.kind].append(change)
@@ -71,6 +74,7 @@ def by_priority(changes: Iterable[Change]) -> list[Change]:
 
 
 def _rank(change: Change) -> int:
+    """Return a sort key: 0 for any change of the Broker, 1 for another resource's problem, and 2 for a recovery."""
     if change.subject.key.kind == model.BROKER:
         return 0
     return 1 if change.is_problem else 2
@@ -88,17 +92,23 @@ def describe_job(job: types_pb2.Job) -> Run:
 
 
 def _failed_path(node: flow_service_pb2.FlowTree) -> list[str]:
-    """Follow the failed steps inwards. The children of a job are left out, because its handler can name them."""
+    """Return the names that lead from a node to the step that failed it, outermost first.
+
+    The path stops at a job. Its handler chooses the names of its children, so they are not safe to put in a notice.
+    """
     is_loop = node.step.kind == flow_service_pb2.STEP_KIND_FOR_EACH
     if not (is_loop or flow_steps.is_graph(node)):
         return []
     failed = [child for child in node.children if child.job.state == types_pb2.JOB_STATE_FAILED]
     if is_loop:
+        # An item's key is its position. Any other key is not from a manifest, and is left out.
         failed = [child for child in failed if child.job.node_key.isdecimal()]
     else:
+        # A child without a kind is not a declared step, and an optional step does not fail its graph.
         failed = [child for child in failed if child.step.kind and not child.step.optional]
     if not failed:
         return []
+    # Take the earliest failure, but a clean-up step only if no other step has failed.
     first = min(failed, key=lambda child: (child.step.cleanup, child.job.finished_at_ms))
     return [first.job.node_key, *_failed_path(first)]
 
@@ -136,6 +146,7 @@ def _lines(notice: Notice, format: Format) -> list[str]:
     """Return a heading, a line for each change that fits, and a line about the others."""
     cluster = f" of cluster `{notice.cluster}`" if notice.cluster else ""
     lines = [f"AnvilMQ in namespace `{notice.namespace}`{cluster}:"]
+    # Reserve space for the heading, and for the closing line at its longest with its newline.
     room = MAX_TEXT - len(lines[0]) - len(_more(notice.namespace, len(notice.changes))) - 1
     omitted = len(notice.changes)
     for change in notice.changes[:MAX_LISTED]:
@@ -151,11 +162,13 @@ def _lines(notice: Notice, format: Format) -> list[str]:
 
 
 def _more(namespace: str, count: int) -> str:
+    """Return the closing line, which counts the changes that did not fit."""
     changes = "is 1 more change" if count == 1 else f"are {count} more changes"
     return f"There {changes}. Run `kubectl get jobschedulers,flowruns,flowtemplates -n {namespace}`."
 
 
 def _line(notice: Notice, change: Change, format: Format) -> str:
+    """Describe one change. A problem ends with a link to its run, or else with a command that shows it."""
     if change.reason == TEST:
         return "This is a test notice."
     key = change.subject.key
@@ -175,6 +188,7 @@ def _line(notice: Notice, change: Change, format: Format) -> str:
 
 
 def _predicate(change: Change) -> str:
+    """Return the words that follow the resource's name in the sentence about its problem."""
     kind = change.subject.key.kind
     if change.topic is Topic.UPGRADE:
         return "has failed its upgrade"
@@ -188,6 +202,7 @@ def _predicate(change: Change) -> str:
 
 
 def _run_sentence(change: Change, run: Run) -> str:
+    """Return the sentence that says that the change's run has failed, and at which step, or else that it is stuck."""
     date = f" for {run.date}" if run.date else ""
     if not _has_failed(change):
         return f"The run `{change.run_id}`{date} cannot progress."
@@ -196,35 +211,42 @@ def _run_sentence(change: Change, run: Run) -> str:
 
 
 def _has_failed(change: Change) -> bool:
+    """Return whether a change reports a failed run, rather than some other problem."""
     return change.topic is Topic.FAILED_RUNS or change.reason == Reason.RUN_FAILED
 
 
 def _command(notice: Notice, change: Change) -> str:
-    """Prefer a command that needs no plugin, as long as the resource shows the problem."""
+    """Return the kubectl arguments that show a change's problem.
+
+    `describe` needs no plugin, so it is preferred as long as the resource's status shows the problem.
+    """
     subject = change.subject
     kind = subject.key.kind
     if kind == model.BROKER:
         return f"describe brokers.anvilmq.io {subject.key.name}"
     if kind == model.FLOW_RUN:
-        is_in_status = not subject.reading.is_temporary
+        is_in_status = not subject.reading.is_temporary  # A FlowRun with a TTL may be gone when the notice is read.
     else:
         is_in_status = any(problem.reason == change.reason for problem in subject.reading.problems)
     if is_in_status or not change.run_id:
         return f"describe {kind.lower()} {subject.key.name}"
+    # A run that the broker could not describe is assumed to be a flow.
     noun = "flow" if notice.runs.get(change.run_id, Run()).is_flow else "job"
     return f"anvilmq {noun} get {change.run_id}"
 
 
 def _url(notice: Notice, change: Change) -> str:
+    """Return the dashboard's link to a change's run, or an empty string if there is no dashboard or no run."""
     if not (notice.dashboard_url and change.run_id):
         return ""
     base = notice.dashboard_url.replace("{namespace}", notice.namespace).rstrip("/")
-    # Every run has a job's page, so that is the safe choice for a scheduler's run that could not be looked up.
+    # A scheduler's run that could not be looked up may be a job or a flow. The job page can show either.
     run = notice.runs.get(change.run_id, Run(is_flow=change.subject.key.kind != model.JOB_SCHEDULER))
     return f"{base}/{'flows' if run.is_flow else 'jobs'}/{change.run_id}"
 
 
 def _entry(notice: Notice, change: Change) -> dict[str, Any]:
+    """Build the JSON object for one change. Optional fields are left out if they are empty, zero or false."""
     key = change.subject.key
     entry: dict[str, Any] = {
         "kind": key.kind,
@@ -234,6 +256,7 @@ def _entry(notice: Notice, change: Change) -> dict[str, Any]:
         "time": conditions.rfc3339(change.at_ms),
     }
     run = notice.runs.get(change.run_id, Run())
+    # A FlowRun is a single run, so it has no count of failed runs.
     is_counted = change.topic is Topic.FAILED_RUNS and key.kind != model.FLOW_RUN
     optional = {
         "flowId" if run.is_flow else "jobId": change.run_id,

@@ -128,30 +128,36 @@ def with_failures(subject: Subject, definition: system_service_pb2.Definition) -
             scheduled_failure=_counted(Reason.RUN_FAILED, definition.health.failures),
             other_failure=_counted(BACKFILL_FAILED, definition.health.backfill_failures),
         )
+    # A template's count of failed runs is part of its `last_run`.
     last = definition.last_run
     runs = types_pb2.FailedRuns(count=last.failed_count, job_id=last.failed_flow_id, failed_at_ms=last.failed_at_ms)
     return replace(subject, other_failure=_counted(enum_name(types_pb2.FinishReason, last.failed_reason), runs))
 
 
 def _counted(reason: str, runs: types_pb2.FailedRuns) -> Failure | None:
+    """Return the latest of the failed runs that the broker has counted, or None if there are none."""
     if not runs.count:
         return None
-    return Failure(str(reason), runs.failed_at_ms, f"{runs.job_id} {runs.count}", runs.job_id, runs.count)
+    mark = f"{runs.job_id} {runs.count}"  # The count tells two failures of the same run apart.
+    return Failure(str(reason), at_ms=runs.failed_at_ms, mark=mark, run_id=runs.job_id, count=runs.count)
 
 
 def _read_broker(resource: model.Resource) -> Reading:
+    """Summarize a Broker. A suspended one is down on purpose, so its health is UNKNOWN."""
     reading = Reading() if resource.spec.get("suspend") else _readiness(resource)
     test = resource.annotations.get(model.TEST_NOTICE, "")[:64]
     return replace(reading, test=test, failed_upgrade=_failed_upgrade(resource.status))
 
 
 def _failed_upgrade(status: Mapping[str, Any]) -> Failure | None:
+    """Return the failure of a Broker's upgrade, if its UpToDate condition reports one."""
     condition = conditions.find(status, Condition.UP_TO_DATE)
     if condition.get("reason") != Reason.UPGRADE_FAILED:
         return None
-    # The condition was already False during the turn, so its own time is not that of the failure.
+    # The condition became False before the upgrade failed, so its own time is only a fallback.
     time = status.get("upgrade", {}).get("time") or condition["lastTransitionTime"]
-    return Failure(str(Reason.UPGRADE_FAILED), conditions.parse_ms(time) or 0, time, message=condition["message"])
+    at_ms = conditions.parse_ms(time) or 0
+    return Failure(str(Reason.UPGRADE_FAILED), at_ms, mark=time, message=condition["message"])
 
 
 def _read_template(resource: model.Resource) -> Reading:
@@ -159,6 +165,7 @@ def _read_template(resource: model.Resource) -> Reading:
 
 
 def _read_scheduler(resource: model.Resource) -> Reading:
+    """Summarize a JobScheduler. It is unhealthy if it is not ready, its runs have a problem, or it is overdue."""
     status = resource.status
     runs = conditions.find(status, Condition.RUNS_HEALTHY)
     overdue = conditions.find(status, Condition.OVERDUE)
@@ -182,6 +189,7 @@ def _read_scheduler(resource: model.Resource) -> Reading:
 
 
 def _read_run(resource: model.Resource) -> Reading:
+    """Summarize a FlowRun from its Succeeded condition. A failed run has a `failure`, and its health is UNKNOWN."""
     outcome = conditions.find(resource.status, Condition.SUCCEEDED)
     reason = outcome.get("reason", "")
     reading = Reading(
@@ -189,18 +197,21 @@ def _read_run(resource: model.Resource) -> Reading:
         flow_id=resource.status.get("flowId", ""),
         is_temporary="ttlSecondsAfterFinished" in resource.spec,
     )
+    # The run cannot be submitted yet, for example because its broker or template is not ready.
     if reason in WAITING:
         return replace(reading, health=Health.UNHEALTHY, problems=(_problem(outcome, must_settle=True),))
     if reason in (Reason.RUNNING, Reason.SUCCEEDED):
         return replace(reading, health=Health.HEALTHY)
     if outcome.get("status") != Status.FALSE or reason in _INTENDED:
-        return reading
+        return reading  # It has not failed, or the user has stopped it on purpose.
     time = resource.status.get("completionTime") or outcome.get("lastTransitionTime", "")
     at_ms = conditions.parse_ms(time) or 0
-    return replace(reading, failure=Failure(reason, at_ms, time, reading.flow_id, message=outcome.get("message", "")))
+    failure = Failure(reason, at_ms, mark=time, run_id=reading.flow_id, message=outcome.get("message", ""))
+    return replace(reading, failure=failure)
 
 
 def _readiness(resource: model.Resource) -> Reading:
+    """Summarize a resource by its Ready condition alone. Unreadiness is often brief, so it must last to be reported."""
     ready = conditions.find(resource.status, Condition.READY)
     if ready.get("status") == Status.FALSE:
         return Reading(Health.UNHEALTHY, _changed_ms(ready), (_problem(ready, must_settle=True),))
@@ -214,4 +225,5 @@ def _problem(condition: Mapping[str, Any], *, must_settle: bool = False) -> Prob
 
 
 def _changed_ms(condition: Mapping[str, Any]) -> int:
+    """Return when a condition last changed, or 0 if that is not known."""
     return conditions.parse_ms(condition.get("lastTransitionTime")) or 0

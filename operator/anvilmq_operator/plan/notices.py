@@ -72,6 +72,7 @@ class Situation(msgspec.Struct, frozen=True):
     repeat_ms: float
 
     def has_settled(self, since_ms: int) -> bool:
+        """Return whether a state that began at this time has lasted long enough to be reported."""
         return self.now_ms - since_ms >= self.settle_ms
 
 
@@ -99,18 +100,22 @@ class Change(msgspec.Struct, frozen=True):
 
 
 def change_of(topic: Topic, subject: Subject, record: Record, situation: Situation) -> Change | None:
-    """Return the news about a resource under one topic."""
+    """Return what a notice should report about a resource under one topic, or None if nothing is new."""
     return _RULES[topic](subject, record, situation)
 
 
 def updated_silently(subject: Subject, record: Record, situation: Situation) -> Record:
-    """Return a scheduler's record after the changes that need no notice."""
+    """Update the record of a scheduler whose failed run has been reported, in the ways that need no notice.
+
+    Until its runs succeed again, further failures count as already reported.
+    """
     if Reason.RUN_FAILED not in record.reasons:
         return record
     failure = subject.scheduled_failure
     has_settled = failure is None or situation.has_settled(failure.at_ms)
     if subject.reading.health is not Health.HEALTHY and subject.reading.runs_succeed and has_settled:
-        # Something else prevents a recovery, and must not hide the next failure.
+        # The runs succeed again, but no recovery will be announced while the scheduler is not healthy. Forget the
+        # reported failure now, so that the next one gets a notice.
         return replace(record, reasons=tuple(reason for reason in record.reasons if reason != Reason.RUN_FAILED))
     if failure is not None:
         return replace(record, failure=failure.mark)  # The notice that was sent covers this failure too.
@@ -118,6 +123,7 @@ def updated_silently(subject: Subject, record: Record, situation: Situation) -> 
 
 
 def _test(subject: Subject, record: Record, _situation: Situation) -> Change | None:
+    """Return a test notice if the Broker's annotation asks for one that has not been sent yet."""
     requested = subject.reading.test
     if not requested or requested == record.test:
         return None
@@ -125,10 +131,12 @@ def _test(subject: Subject, record: Record, _situation: Situation) -> Change | N
 
 
 def _failed_runs(subject: Subject, record: Record, situation: Situation) -> Change | None:
+    """Return the change for a recent, unreported failure of a FlowRun, a backfill or a template's direct run."""
     failure = subject.reading.failure or subject.other_failure
     if failure is None or not _is_news(failure, record.run, situation):
         return None
-    # Without a recorded count, the earlier failures may be old. A restore can also lower the count.
+    # Count the failures since the last notice, but at least one, because a restore can lower the broker's count.
+    # Without a recorded count, only the latest failure is known to be new.
     count = 1 if record.count is None else max(1, failure.count - record.count)
     updates = {"run": failure.mark, "count": failure.count}
     return Change(
@@ -137,6 +145,7 @@ def _failed_runs(subject: Subject, record: Record, situation: Situation) -> Chan
 
 
 def _upgrade(subject: Subject, record: Record, _situation: Situation) -> Change | None:
+    """Return the change for a Broker's failed upgrade, unless that failure has been reported."""
     failure = subject.reading.failed_upgrade
     if failure is None or failure.mark == record.upgrade:
         return None
@@ -144,10 +153,12 @@ def _upgrade(subject: Subject, record: Record, _situation: Situation) -> Change 
 
 
 def _is_news(failure: Failure, reported_mark: str, situation: Situation) -> bool:
+    """Return whether a failure is recent, and is not the one that was last reported."""
     return failure.mark != reported_mark and situation.now_ms - failure.at_ms <= MAX_AGE_MS
 
 
 def _health(subject: Subject, record: Record, situation: Situation) -> Change | None:
+    """Return the first of these that applies: a new problem, a reminder of a lasting one, or a recovery."""
     problems = [problem for problem in _problems(subject, record, situation) if _is_due(subject, problem, situation)]
     for problem in problems:
         # A broker's outage goes through several reasons, but is one problem.
@@ -157,14 +168,18 @@ def _health(subject: Subject, record: Record, situation: Situation) -> Change | 
     if problems and _is_repeat_due(record, situation):
         return replace(_report(subject, problems[0], record, situation), is_repeat=True)
     if record.reasons and _has_recovered(subject, record, situation):
-        # Writing the mark again keeps a run that fails during the request from counting as reported.
+        # `updated_silently` may mark a run that fails while this notice is being sent as reported. Writing the present
+        # mark back undoes that, so that the run gets its own notice.
         updates = {"reasons": (), "time": "", "failure": record.failure}
         return Change(subject, Topic.HEALTH, RECOVERED, subject.reading.since_ms, updates)
     return None
 
 
 def _problems(subject: Subject, record: Record, situation: Situation) -> list[Problem]:
-    """Return the current problems, and a scheduler's unreported failure even if a success has followed it."""
+    """Return the resource's current problems, with the run's ID added to a RunFailed problem.
+
+    A scheduler's recent, unreported failure is included even if a success has since cleared it from the status.
+    """
     problems = list(subject.problems)
     failure = subject.scheduled_failure
     if failure is None:
@@ -179,23 +194,26 @@ def _problems(subject: Subject, record: Record, situation: Situation) -> list[Pr
 
 
 def _is_due(subject: Subject, problem: Problem, situation: Situation) -> bool:
+    """Return whether a problem should be reported now, rather than being too new or explained by a broker outage."""
     if problem.must_settle and not situation.has_settled(problem.since_ms):
         return False
     if subject.key.kind == model.BROKER or problem.reason == Reason.RUN_FAILED:
         return True
     if situation.broker is None:
-        return problem.reason in _NO_BROKER
+        return problem.reason in _NO_BROKER  # Without a Broker, only its absence is worth a notice.
     # After an outage, workers must reconnect and missed runs must finish. The Broker's own notice covers that time.
     broker = situation.broker.reading
     return broker.health is Health.HEALTHY and situation.has_settled(broker.since_ms)
 
 
 def _is_repeat_due(record: Record, situation: Situation) -> bool:
+    """Return whether reminders are turned on, and their interval has passed since the last report."""
     reported_ms = conditions.parse_ms(record.time) or 0
     return 0 < situation.repeat_ms <= situation.now_ms - reported_ms
 
 
 def _report(subject: Subject, problem: Problem, record: Record, situation: Situation) -> Change:
+    """Build the change that reports a problem, with the updates that will record it as reported."""
     updates: dict[str, Any] = {"time": conditions.rfc3339(situation.now_ms)}
     if problem.reason not in record.reasons:
         updates["reasons"] = (*record.reasons, problem.reason)
@@ -205,9 +223,11 @@ def _report(subject: Subject, problem: Problem, record: Record, situation: Situa
 
 
 def _has_recovered(subject: Subject, record: Record, situation: Situation) -> bool:
+    """Return whether the reported problems are over. A scheduler must also have stayed healthy for `settle_ms`."""
     if subject.reading.health is not Health.HEALTHY or subject.stuck is not None:
         return False
     if subject.key.kind != model.JOB_SCHEDULER:
+        # After the operator restarts, `stuck` is None until the broker has been asked, which proves no recovery.
         was_stuck = any(reason in _STUCK for reason in record.reasons)
         return subject.is_stuck_known or not was_stuck
     failed_ms = subject.scheduled_failure.at_ms if subject.scheduled_failure else 0

@@ -170,7 +170,7 @@ def waiting_reason(pod: Live | None) -> str:
 
 
 def sample_warning(subject: str, denial: str) -> str:
-    """Describe the denial of a dry run in which the operator had to invent a value."""
+    """Return the warning for a dry run that was refused while sample values stood in for `$(...)` references."""
     return (
         f"{subject}: a dry run with sample values for its references was refused, so real pods may be refused too: "
         f"{without_subject(denial)}"

@@ -18,22 +18,24 @@ def requested_image(workload: Live) -> str:
     """Return the image that the operator gave a broker's Deployment or StatefulSet."""
     if requested := (workload["metadata"].get("annotations") or {}).get(IMAGE):
         return str(requested)
-    # Earlier releases did not annotate a StatefulSet. A webhook may have put a sidecar first.
+    # Earlier releases did not annotate a StatefulSet. Find the container by name, because a webhook may add others.
     containers = workload["spec"]["template"]["spec"]["containers"]
     return next((str(container["image"]) for container in containers if container["name"] == "broker"), "")
 
 
 def image_generation(deployment: Live | None, image: str) -> int:
-    """Return a number that increases with each change of image, including a rollback.
+    """Return the generation for a Deployment that is to run `image`. It starts at 1, and each change of image adds 1.
 
-    The Broker's own generation would restart the pods on every edit, and would miss an upgrade of the default image.
+    A rollback is a change too. The Broker's own generation would not do: it would restart the pods on every edit, and
+    would miss an upgrade of the default image.
     """
     if deployment is None:
         return 1
     for container in deployment["spec"]["template"]["spec"]["containers"]:
         for variable in container.get("env") or ():
             if variable["name"] == GENERATION and variable.get("value", "").isdecimal():
-                return int(variable["value"]) + int(requested_image(deployment) != image)
+                generation = int(variable["value"])
+                return generation if requested_image(deployment) == image else generation + 1
     return 1
 
 
@@ -48,9 +50,11 @@ def unready_pod(deployment: Live, replicas: Sequence[dict[str, Any]]) -> dict[st
 
 def is_complete(workload: Live) -> bool:
     """Return whether every replica is up to date and ready."""
-    status, desired = workload.get("status") or {}, workload["spec"]["replicas"]
-    counts = {status.get(name, 0) for name in ("replicas", "updatedReplicas", "readyReplicas")}
-    return status.get("observedGeneration") == workload["metadata"]["generation"] and counts == {desired}
+    status = workload.get("status") or {}
+    desired = workload["spec"]["replicas"]
+    if status.get("observedGeneration") != workload["metadata"]["generation"]:
+        return False
+    return all(status.get(name, 0) == desired for name in ("replicas", "updatedReplicas", "readyReplicas"))
 
 
 def creation_error(deployment: Live) -> str:

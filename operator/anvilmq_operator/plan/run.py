@@ -172,7 +172,7 @@ def submitting(resource: model.Resource, template_hash: str, now_ms: int) -> dic
 
 
 def behind(resource: model.Resource, earlier: str, now_ms: int) -> dict[str, Any]:
-    """Build the status of a FlowRun that lets an earlier one join the line for a slot first."""
+    """Build the Pending status of a FlowRun that waits for the FlowRun named `earlier` to be submitted first."""
     return _open(resource, Reason.PENDING, f"waiting for the earlier FlowRun {earlier} to be submitted", now_ms)
 
 

@@ -40,9 +40,9 @@ def awaited_signal(steps: Statuses, flow_id: str) -> str:
 
 
 def awaited_slot(root: flow_service_pb2.FlowTree, name_holder: Callable[[str], str] | None = None) -> str:
-    """Give the place in line of a flow, or of one of its steps, that is waiting for a slot. Otherwise, return "".
+    """Describe the wait of a run, or else of one of its steps, for a concurrency slot. Return "" if none is waiting.
 
-    `name_holder` returns a name for the holder's ID, or "" if it has none.
+    `name_holder` turns the ID of the run that holds the slot into a name to show, or into "" if it has none.
     """
     jobs = {"the run": root.job} | {f"step {child.job.node_key}": child.job for child in root.children}
     for subject, job in jobs.items():

@@ -94,13 +94,13 @@ def _failed_to_suspend(broker: model.Resource) -> bool:
 def template_view(template: model.Resource) -> TemplateView:
     """Summarize a FlowTemplate from its status."""
     ready = conditions.find(template.status, Condition.READY)
-    synced = ready.get("status") == Status.TRUE and ready.get("observedGeneration") == template.generation
-    applied = str(template.status.get("appliedHash", "")) if synced and not template.deleting else ""
     is_current = ready.get("observedGeneration") == template.generation
+    is_applied = is_current and ready.get("status") == Status.TRUE and not template.deleting
+    applied_hash = str(template.status.get("appliedHash", "")) if is_applied else ""
     return TemplateView(
         template.key.name,
         exists=not template.deleting,
-        hash=applied,
+        hash=applied_hash,
         version=template.spec.get("version", ""),
         is_stuck=template.is_paused or (is_current and ready["reason"] in {Reason.TEMPLATE_NOT_READY, *STALLED}),
         is_early_hook=is_early_hook(template),
@@ -110,6 +110,7 @@ def template_view(template: model.Resource) -> TemplateView:
 
 
 def _slots(template: model.Resource) -> tuple[str, str] | None:
+    """Return a key that is equal for the templates whose runs share one concurrency limit, or None without a limit."""
     concurrency = template.spec.get("concurrency")
     if concurrency is None:
         return None

@@ -40,7 +40,10 @@ _log = structlog.get_logger("anvilmq.runner")
 
 
 class Cleaner:
-    """Compares Jobs with the broker. A sweep depends on no earlier state, so it also catches up after a restart."""
+    """Compares Jobs with the broker. A sweep depends on no earlier state, so it also catches up after a restart.
+
+    To retire a finished Job is to label it as reported, or to delete it if its handler's history is full.
+    """
 
     def __init__(self, cluster: Cluster, app: Anvil, failures: Failures) -> None:
         self._failures = failures
@@ -48,6 +51,7 @@ class Cleaner:
         self._app = app
         self._due = asyncio.Event()
         self._succeeded: dict[str, float] = {}
+        """The time at which each Job was passed to `retire_soon`, by name."""
         self._has_succeeded = asyncio.Event()
         self._events = Events(cluster.kube, cluster.clock, cluster.pool.name)
 
@@ -56,31 +60,33 @@ class Cleaner:
         self._due.set()
 
     def retire_soon(self, name: str) -> None:
-        """Retire a Job whose pod has succeeded, once it is complete. This takes fewer requests than a sweep."""
+        """Have `retire` clean up a Job whose pod has succeeded. This takes fewer requests than a sweep."""
         self._succeeded[name] = self._cluster.now()
         self._has_succeeded.set()
 
     async def retire(self) -> None:
-        """Retire the Jobs that are passed to `retire_soon` in batches, until cancelled."""
+        """Retire the Jobs that were passed to `retire_soon`, a batch at a time, until cancelled."""
         while True:
-            # A Job is usually complete a second after its pod. Only the stragglers are left to the longer wait.
+            # Without a new success, the timeout rechecks the Jobs that are slow to complete.
             await self._cluster.wait_for(self._has_succeeded, SWEEP_S)
             if not self._succeeded:
                 continue
+            # A Job is usually complete a second after its pod.
             await self._cluster.clock.sleep(2 * _SETTLE_S * self._cluster.pace)
             try:
                 jobs = [job for job in await self._cluster.completed_jobs() if job["name"] in self._succeeded]
-                obsolete = await self._select(self._is_obsolete, jobs)
+                obsolete = await self._apply_to_each(self._is_obsolete, jobs)
                 await self._retire([(job, "succeeded") for job in obsolete])
                 for job in obsolete:
                     del self._succeeded[job["name"]]
             except (KubeError, errors.AnvilError) as error:
                 _log.warning("sweep_failed", error=str(error))
-                self._succeeded.clear()
+                self._succeeded.clear()  # The sweep takes these Jobs over.
             now = self._cluster.now()
+            # A Job that has not completed in time is left to the sweep.
             self._succeeded = {name: at for name, at in self._succeeded.items() if at > now - COMPLETION_S}
             if any(at > now - SWEEP_S for at in self._succeeded.values()):
-                self._has_succeeded.set()
+                self._has_succeeded.set()  # A recent Job will probably complete soon, so skip the long wait.
 
     async def run(self) -> None:
         """Sweep until cancelled."""
@@ -93,12 +99,14 @@ class Cleaner:
             await self._cluster.clock.sleep(_SETTLE_S)
 
     async def _sweep_all(self, jobs: Sequence[Mapping[str, Any]]) -> None:
+        """Among the Jobs whose attempts have ended, stop the unfinished ones and retire the finished ones."""
         finished: list[tuple[Live, str]] = []
         try:
-            await self._select(lambda metadata: self._sweep(metadata, finished), jobs)
+            await self._apply_to_each(lambda metadata: self._sweep(metadata, finished), jobs)
         except errors.AnvilError as error:
             _log.warning("sweep_failed", error=str(error))
-            # Without a broker, no attempt follows a Job, so nothing would notice that the watch has stopped.
+            # Failures normally come from the pod watch, which is checked only while an attempt follows a Job.
+            # None does while the broker is down, so list the failed pods instead.
             async for pod in self._cluster.failed_pods():
                 self._failures.note(pod)
         await self._retire(finished)
@@ -115,11 +123,15 @@ class Cleaner:
             else:
                 finished.append((metadata, "succeeded" if attempts.is_complete(job) else "failed"))
 
-    async def _select(self, action: Callable[[Live], Awaitable[object]], jobs: Iterable[Live]) -> list[Live]:
-        """Apply an action to Jobs concurrently, and return those for which it returns true. Raises AnvilError."""
+    async def _apply_to_each(self, action: Callable[[Live], Awaitable[object]], jobs: Iterable[Live]) -> list[Live]:
+        """Run an action on each Job's metadata concurrently, and return the Jobs for which its result is true.
+
+        A KubeError is logged and skips that Job. An AnvilError cancels the other actions and is raised.
+        """
         selected: list[Live] = []
 
         async def apply(metadata: Live) -> None:
+            """Run the action on one Job within the limit on concurrent requests, and select the Job if it says so."""
             async with self._cluster.cleanup_turns:
                 try:
                     if await action(metadata):
@@ -136,31 +148,42 @@ class Cleaner:
         return selected
 
     async def stop_ended(self, predecessors: Sequence[Predecessor], scheduler: str | None) -> list[Live]:
-        """Stop the ended attempts among a pod's predecessors, and return their unfinished pods.
+        """Delete the unfinished Jobs of predecessors whose attempts have ended, and return the pods to wait for.
 
         This looks at pods, because they can outlive a Job or a pool that someone has deleted.
+
+        Args:
+            predecessors: The selectors of the pods that a new pod must not overlap with.
+            scheduler: The name of the scheduler that started the new pod's job, if any.
         """
         stopping: list[Live] = []
         for kind, selector in predecessors:
-            policy = await self._concurrency_policy(scheduler or "") if kind is Kind.SCHEDULER else None
+            policy: int | None = None
+            if kind is Kind.SCHEDULER:
+                policy = await self._concurrency_policy(scheduler or "")
             if policy in _OVERLAPPING:
-                continue
+                continue  # The scheduler lets its runs overlap.
             await self._stop_jobs(selector, is_replaced=policy == scheduler_service_pb2.CONCURRENCY_POLICY_REPLACE)
             for pod in await self._cluster.pods(selector):
                 if pod_status.is_finished(pod):
                     continue
+                # Two pods of one job must never overlap. Another job's pod counts only if it is being stopped.
                 if kind is Kind.OWN_JOB or pods.is_deleting(pod) or await self._has_ended(pod["metadata"]):
                     stopping.append(pod)
         return stopping
 
     async def _stop_jobs(self, selector: str, *, is_replaced: bool) -> None:
+        """Delete the matching Jobs that are unfinished although their attempts have ended.
+
+        `is_replaced` means that the scheduler's policy is Replace, so that `_stop` may not spare a Job.
+        """
         has_stopped_any = False
         for metadata in await self._cluster.jobs(selector, _UNREPORTED):
             job = await self._find_obsolete(metadata)
             if job is not None and attempts.ending(job) is None:
                 has_stopped_any |= await self._stop(job, is_replaced=is_replaced)
         if has_stopped_any:
-            # The Job controller may have been creating a pod.
+            # The Job controller may have been creating a pod. Let it appear before the caller lists the pods.
             await self._cluster.clock.sleep(_SETTLE_S)
 
     async def fetch(self, job_id: str, view: types_pb2.JobView = types_pb2.JOB_VIEW_BASIC) -> types_pb2.Job:
@@ -255,6 +278,15 @@ class Cleaner:
         await asyncio.gather(*(self._add_to_history(jobs, *history) for history, jobs in histories.items()))
 
     async def _add_to_history(self, jobs: list[Live], handler: str | None, outcome: str, limit: str) -> None:
+        """Label newly finished Jobs as reported, and delete the handler's oldest Jobs beyond its history limit.
+
+        Args:
+            jobs: The metadata of Jobs that have the same handler and outcome.
+            handler: The value of their HANDLER_HASH label.
+            outcome: Either "succeeded" or "failed".
+            limit: How many such Jobs to keep, as text from a label. Anything but a number means no limit.
+        """
+
         async def report(metadata: Live) -> None:
             ttl = metadata["labels"].get(render.TTL, "")
             fields: dict[str, Any] = {"spec": {"ttlSecondsAfterFinished": int(ttl)}} if ttl.isdecimal() else {}
@@ -262,17 +294,19 @@ class Cleaner:
             await self._cluster.patch_job(metadata["name"], labels, **fields)
 
         kept, excess = _split(jobs, int(limit)) if limit.isdecimal() else (jobs, [])
-        await self._select(report, kept)
+        await self._apply_to_each(report, kept)
         if limit.isdecimal():
             # The history is read after the patches, so that the later of two concurrent batches sees both.
             try:
                 async with self._cluster.cleanup_turns:
                     history = await self._cluster.jobs(f"{render.HANDLER_HASH}={handler},{render.OUTCOME}={outcome}")
-                excess += _split((job for job in history if not job["deletionTimestamp"]), int(limit))[1]
+                remaining = (job for job in history if not job["deletionTimestamp"])
+                _, oldest = _split(remaining, int(limit))
+                excess += oldest
             except KubeError as error:
                 _log.warning("sweep_failed", error=str(error))
         # The pods have finished, so there is no need to wait for them.
-        await self._select(lambda metadata: self._cluster.delete_job(metadata, "Background"), excess)
+        await self._apply_to_each(lambda metadata: self._cluster.delete_job(metadata, "Background"), excess)
 
 
 def _split(jobs: Iterable[Live], count: int) -> tuple[list[Live], list[Live]]:

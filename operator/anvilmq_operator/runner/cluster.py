@@ -49,7 +49,7 @@ class Cluster:
     """Sends requests through `kube`, and holds the watch and log streams, which would each need a thread there.
 
     Attributes:
-        cleanup_turns: Gives clean-up as many turns as one queue, so that neither starves the other.
+        cleanup_turns: Limits clean-up to as many pending requests as one queue has, so that neither starves the other.
         clock: The runner's only source of time.
         handlers: The managed pool's handlers as of the last `read_pool`, by queue and job name.
         held: The Jobs that this runner's handlers are following, which a sweep does not clean up.
@@ -97,7 +97,8 @@ class Cluster:
     async def patiently(self, call: Callable[[], Awaitable[T]], on_error: Callable[[str, str], None]) -> T:
         """Repeat a request until the API server or the broker responds. `on_error` receives a reason and a message.
 
-        No status is final, because an API server that is starting responds with 403 until it has loaded its RBAC rules.
+        Every Kubernetes error is retried, even a 403, because an API server that is starting responds with 403 until it
+        has loaded its RBAC rules.
         """
         while True:
             try:
@@ -110,7 +111,7 @@ class Cluster:
 
     @contextlib.contextmanager
     def holding(self, job_name: str) -> Iterator[None]:
-        """Count a Job as followed by an attempt."""
+        """Keep a Job in `held` during the block, so that sweeps leave it to the attempt that follows it."""
         self.held.append(job_name)
         try:
             yield
@@ -186,17 +187,24 @@ class Cluster:
         return self.kube.list("Pod", namespace, label_selector=self.own_selector, field_selector="status.phase=Failed")
 
     async def last_warning(self, subject: Live, since: float) -> str:
-        """Return the object's latest Event if it is a warning. One shared list shows which objects have any."""
+        """Return the message of the object's latest Event if that is a warning, or else an empty string.
+
+        One shared list shows which objects have warnings, so that only their Events need a request of their own.
+        """
 
         async def read() -> None:
+            """Refresh the UIDs of the objects that have warnings, unless that was done too recently."""
             # Kubernetes has no index or cache for Events, and a long loop leaves tens of thousands of them.
-            if (started_at := self.now()) >= self._warnings_due_at:
+            started_at = self.now()
+            if started_at >= self._warnings_due_at:
                 listing = self.kube.list("Event", self.pool.namespace, field_selector=_START_WARNINGS)
                 try:
                     self._warned = {event["involvedObject"].get("uid", "") async for event in listing}
                 except KubeError as error:
                     _log.warning("events_not_read", error=str(error))
-                self._warnings_due_at = started_at + min((self.now() - started_at) * 20, _MAX_WARNING_AGE_S)
+                # The slower the list, the less often it is repeated, so that it takes about 5% of the time.
+                duration_s = self.now() - started_at
+                self._warnings_due_at = started_at + min(duration_s * 20, _MAX_WARNING_AGE_S)
 
         await self.shared.read("warnings", read, since=since)
         if subject["metadata"]["uid"] in self._warned:

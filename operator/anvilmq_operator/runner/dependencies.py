@@ -23,9 +23,14 @@ _MAX_CHILDREN: Final = 1_000
 
 
 async def find_unsettled(app: Anvil, shared: SharedReads, nodes: Lineage, since: float | None) -> set[str] | None:
-    """Return the dependencies of a step, and of the nodes around it, that no worker has completed.
+    """Return the IDs of the jobs that a step depends on and whose pods may still be running.
 
-    Returns None if some cannot be read. Raises AnvilError.
+    Those are the jobs that started but that no worker completed. The dependencies of the loops and templates around
+    the step count too. Returns None if some cannot be read. Raises AnvilError.
+
+    Args:
+        nodes: The path from the flow's root down to the step.
+        since: A shared read is accepted if it started after this time. None demands a new read.
     """
     trees = [node.root for node in nodes]
     results = []
@@ -36,9 +41,11 @@ async def find_unsettled(app: Anvil, shared: SharedReads, nodes: Lineage, since:
             # The dependencies of a loop or a template cannot change until it starts again, so its pods share a read.
             key = ("dependencies", step.job.job_id, step.job.started_at_ms)
             read = partial(_read_dependencies, app, step, graph.job.job_id)
-            results.append(await shared.read(key, read, since=-math.inf if step.job.jobless else since))
+            is_loop_or_template = step.job.jobless
+            results.append(await shared.read(key, read, since=-math.inf if is_loop_or_template else since))
         if _may_have_children(trees):
-            subtree = await _read(app, trees[-1].job.job_id)
+            own_job = trees[-1].job
+            subtree = await _read(app, own_job.job_id)
             results += map(predecessors.unsettled_jobs, subtree.children)
             if subtree.truncated:
                 return None
@@ -48,28 +55,38 @@ async def find_unsettled(app: Anvil, shared: SharedReads, nodes: Lineage, since:
 
 
 def _may_have_children(trees: list[FlowTree]) -> bool:
-    """Return whether a job is a node of a tree, which depends on its children."""
-    is_item = len(trees) > 1 and trees[-2].step.kind == STEP_KIND_FOR_EACH
-    return bool(trees) and trees[-1].step.kind == STEP_KIND_UNSPECIFIED and not is_item
+    """Return whether the last node of a path from the root is a plain job, which depends on any children it has.
+
+    A plain job is neither a step of a graph nor an item of a loop.
+    """
+    if not trees:
+        return False
+    is_step = trees[-1].step.kind != STEP_KIND_UNSPECIFIED
+    is_loop_item = len(trees) > 1 and trees[-2].step.kind == STEP_KIND_FOR_EACH
+    return not is_step and not is_loop_item
 
 
 async def _read_dependencies(app: Anvil, step: FlowTree, graph_id: str) -> set[str] | None:
+    """Return the IDs of the jobs in a step's dependencies whose pods may still run, or None if some are unknown."""
     siblings = predecessors.dependencies(step, await _read(app, graph_id, depth=2))
     if siblings is None:
         return None
     results = []
     for sibling in siblings:
+        # The graph was read only down to its steps, so a step with children needs a read of its own.
         subtree = await _read(app, sibling.job.job_id) if sibling.truncated else sibling
         results.append(predecessors.unsettled_jobs(subtree))
     return _union(results)
 
 
 async def _read(app: Anvil, job_id: str, depth: int = 0) -> FlowTree:
+    """Fetch the tree that starts at a job. A `depth` of 0 selects the broker's default number of levels."""
     request = GetFlowRequest(job_id=job_id, depth=depth, max_children=_MAX_CHILDREN, subtree_only=True)
     return (await app.client.call(GetFlowResponse, request)).root
 
 
 def _union(results: list[set[str] | None]) -> set[str] | None:
+    """Merge sets of job IDs. None stands for an unknown set, which makes the whole result unknown."""
     job_ids = set[str]()
     for result in results:
         if result is None:

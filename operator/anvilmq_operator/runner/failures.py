@@ -22,11 +22,12 @@ class Failures:
     def __init__(self, kubernetes: Cluster) -> None:
         self._cluster = kubernetes
         self._records: dict[str, str] = {}
+        """The value of the FAILURE annotation, by Job name."""
         self._unsaved: set[str] = set()
         self._has_news = asyncio.Event()
 
     def note(self, pod: Live) -> None:
-        """Remember a pod's failure, if it has failed by itself."""
+        """Remember the first failure of a Job's pod, for `run` to save. An eviction or a deletion is not a failure."""
         job_name = pod["metadata"].get("labels", {}).get(attempt.JOB_NAME)
         if job_name and job_name not in self._records and (record := attempts.failure_record(pod)):
             self._records[job_name] = record
@@ -34,7 +35,7 @@ class Failures:
             self._has_news.set()
 
     def include_in(self, job: Live) -> Live:
-        """Return a Job with its failure, which may not have been saved when the Job was read."""
+        """Return the Job with the FAILURE annotation that was noted for it, in case it was read before the save."""
         metadata = job["metadata"]
         if (record := self._records.get(metadata["name"])) is None:
             return job
@@ -42,7 +43,7 @@ class Failures:
         return {**job, "metadata": {**metadata, "annotations": annotations}}
 
     async def run(self) -> None:
-        """Save failures until cancelled."""
+        """Write the noted failures to their Jobs until cancelled, and repeat the writes that fail."""
         while True:
             await self._has_news.wait()
             self._has_news.clear()
@@ -52,14 +53,15 @@ class Failures:
                 _log.warning("sweep_failed", error=str(error))
                 self._has_news.set()
                 await self._cluster.clock.sleep(cluster.RETRY_S)
-            # An attempt that starts to follow a Job after this reads the saved record.
+            # Forget a saved record unless an attempt is following its Job. A later attempt reads it from the Job.
             needed = self._unsaved.union(self._cluster.held)
             self._records = {name: record for name, record in self._records.items() if name in needed}
 
     async def _save_all(self) -> None:
+        """Annotate each Job that has an unsaved failure. A denied or invalid patch is logged and not repeated."""
         names = set(self._unsaved)
         if not names.issubset(self._cluster.held):
-            # A watch that reconnects repeats the failed pods that podHistory keeps.
+            # A watch that reconnects repeats old failed pods, so skip the Jobs that are already reported or gone.
             unreported = await self._cluster.jobs(self._cluster.own_selector, f"!{attempt.REPORTED}")
             self._unsaved -= names - {metadata["name"] for metadata in unreported}
         for name in names & self._unsaved:

@@ -35,14 +35,16 @@ class ManagedRunner:
         app.registry.resolvers.append(self._resolve)
 
     async def follow(self) -> None:
-        """Serve the pool's queues until cancelled."""
+        """Keep the worker serving the queues of the pool's current handlers, until cancelled."""
         while True:
             await self._cluster.patiently(
                 self._cluster.read_pool, lambda _, error: _log.warning("pool_not_read", error=error)
             )
             handlers = self._cluster.handlers
             with_pods = {queue for (queue, _), handler in handlers.items() if "pod" in handler}
-            await self._worker.serve({queue: queue in with_pods for queue, _ in handlers})
+            # A queue with a pod handler is detached, because its work runs outside this process.
+            is_detached_by_queue = {queue: queue in with_pods for queue, _ in handlers}
+            await self._worker.serve(is_detached_by_queue)
             await self._cluster.wait_for(self._pods.watches.pool_changed, RECHECK_S)
 
     def _resolve(self, queue: str, name: str) -> JobDef[Any, Any] | None:
@@ -66,11 +68,14 @@ class ManagedRunner:
     async def _handler_for(self, job: Job) -> Handler:
         """Return the version of the handler that runs this job. Raises Malformed or Release."""
         key = (job.queue, job.name)
-        # The watch can lag behind an edit. An HTTP request accepts that, so that it does not need the API server.
-        if "http" not in self._cluster.handlers.get(key, ()):
+        is_http = "http" in self._cluster.handlers.get(key, ())
+        # The cached handlers can lag behind an edit, so read them again. An HTTP handler skips this, so that it works
+        # without the API server.
+        if not is_http:
             notes = Notes(job)
             await self._cluster.patiently(self._cluster.read_pool, notes.block)
             notes.unblock()
+        # A FlowTemplate's step uses the handler from the revision that its run is pinned to.
         if owner := revisions.template_of(self._cluster, *key):
             notes = Notes(job)
             handler = await self._cluster.patiently(
@@ -78,6 +83,7 @@ class ManagedRunner:
             )
             notes.unblock()
             return model.parse(handler, Handler)
+        # A placeholder only keeps its queue in the pool, and must never run.
         if key not in self._cluster.handlers or PLACEHOLDER in job.name:
             raise Release(f"handler {job.name} has been removed", delay="10s")
         return model.parse(self._cluster.handlers[key], Handler)

@@ -49,6 +49,9 @@ class _Disrupted(Exception):
 class PodAttempt:
     """Creates or adopts the attempt's Job, follows it until it finishes, and replaces it if its pod is disrupted.
 
+    A Job is the Kubernetes object, and `live` is its state in the API server. A job is the broker's unit of work, and
+    `stored` is its state in the broker. A pod is disrupted if it is evicted, preempted or deleted.
+
     Attributes:
         succeeded_job: The name of the Job, once its pod has succeeded.
     """
@@ -73,8 +76,10 @@ class PodAttempt:
         self._handler = handler
         self._job = job
         self._lineage: lineage.Lineage = ()
-        self._notes = notes = Notes(job)
-        self._waiter = waiter = Waiter(kubernetes, job.queue, notes)
+        notes = Notes(job)
+        waiter = Waiter(kubernetes, job.queue, notes)
+        self._notes = notes
+        self._waiter = waiter
         self._workspace = StepWorkspace(kubernetes, app, notes, job.flow_id or "")
         self._start = StartReports(kubernetes, self._workspace, notes, waiter, handler.start_timeout_seconds)
         self._stopping = Stopping(kubernetes, watches, cleaner, app, handler, job, notes, waiter)
@@ -86,7 +91,7 @@ class PodAttempt:
         """The attempt's Job, for as long as it may have a running pod or start one."""
 
     async def run(self, payload: bytes) -> object:
-        """Return the pod's result. Raises HandlerFailed."""
+        """Run the attempt, wait for its pods to stop, and return the pod's result. Raises HandlerFailed."""
         try:
             result = await self._run_until_deadline(await self._read_job(), payload)
         except errors.PermissionDenied as error:
@@ -100,7 +105,7 @@ class PodAttempt:
 
     async def stop(self) -> None:
         """Delete the Job of a cancelled attempt, and wait until its pod has terminated or is given up as lost."""
-        await self._waiter.pause()
+        await self._waiter.pause()  # This does not sleep. It only rules out reads from before the cancellation.
         await self._stopping.wait_for((predecessors.of_job(self._job.id),))
 
     async def close(self) -> None:
@@ -111,31 +116,38 @@ class PodAttempt:
         await asyncio.gather(*self._copies, return_exceptions=True)
 
     async def _read_job(self) -> types_pb2.Job:
-        job, waiter = self._job, self._waiter
+        """Return the job as the broker stores it. Also load the store's labels and the job's path in its flow."""
+        job = self._job
+        waiter = self._waiter
         self._store_labels = await waiter.shared_read("store", self._cleaner.store_labels)
         if flow_id := job.flow_id:
             self._lineage = await waiter.request(
                 lambda: lineage.fetch(self._app, self._cluster.shared.read, flow_id, job.id, waiter.since)
             )
         if self._lineage:
+            # The path runs from the flow's root down to this job.
             return self._lineage[-1].root.job
         # This also proves that the token can read jobs, without which no pod would ever be cleaned up.
         return await waiter.request(lambda: self._cleaner.fetch(job.id))
 
     async def _end(self, error: HandlerFailed | None) -> None:
-        """Hold back the outcome until the attempt's pods have stopped."""
+        """Wait a limited time for the attempt's pods to stop. If it has failed with `error`, stop them first."""
         if self._unstopped_job is not None:
             with self._cluster.holding(self._unstopped_job):
                 await self._stopping.end(self._unstopped_job, error)
 
     async def _check_template_exists(self, error: HandlerFailed) -> None:
-        """Deleting a template also deletes its Jobs. An optional step must not tolerate that as its own failure."""
+        """Raise HandlerRemoved in place of `error` if the step's FlowTemplate has been deleted or recreated.
+
+        Deleting a template also deletes its Jobs. An optional step must not tolerate that as its own failure.
+        """
         owner = self._handler.owner
         is_step = owner is not None and owner.kind == model.FLOW_TEMPLATE
         if owner and is_step and await self._waiter.request(lambda: self._cluster.live_owner(owner)) != owner:
             raise HandlerRemoved(f"FlowTemplate {owner.name} was deleted: {error.reason}", permanent=True) from None
 
     async def _run_until_deadline(self, stored: types_pb2.Job, payload: bytes) -> object:
+        """Run the attempt within the handler's activeDeadlineSeconds, a limit that spans the job's attempts."""
         try:
             async with time_limit(self._clock) as limit:
                 self._deadline.resume(stored)
@@ -143,21 +155,26 @@ class PodAttempt:
                 return await self._run_jobs(stored, payload, limit)
         except TimeoutError:
             if self._deadline.at_s is None:
-                raise
+                raise  # No deadline is running, so the timeout has another cause.
             raise self._deadline.exceeded(self._notes.cause) from None
         except HandlerFailed as error:
             if not self._deadline.can_prevent_retry(error):
                 raise
+            # The backoff decides whether a retry would start in time, and only the full view includes it.
             full = await self._waiter.request(lambda: self._cleaner.fetch(self._job.id, types_pb2.JOB_VIEW_FULL))
             raise self._deadline.final_error(error, full.policy.backoff) from None
 
     def _apply_deadline(self, limit: TimeLimit) -> None:
-        """Interrupt the attempt shortly after its deadline, once that has been started."""
+        """Make `limit` interrupt the attempt shortly after its deadline. Do nothing if no deadline is running yet."""
         if self._deadline.at_s is not None:
             # The margin lets a runner that was down collect the result of a pod that finished in time.
             limit.expire_in(max(self._deadline.at_s - self._now_s(), 0) + _DEADLINE_MARGIN_S)
 
     async def _run_jobs(self, stored: types_pb2.Job, payload: bytes, limit: TimeLimit) -> object:
+        """Create or adopt a Job and return its result. After each disruption, start again with a new Job.
+
+        The Jobs of an attempt are numbered by `replacement`, which is 0 for the first.
+        """
         attempt = render.AttemptId(self._job.id, self._job.attempt, stored.starts_before_retry)
         adopted = await self._find_adoptable(attempt)
         replacement = adopted or 0
@@ -166,12 +183,13 @@ class PodAttempt:
             try:
                 with self._cluster.holding(name), self._watches.view(name) as view:
                     # A Job that has had a pod must not be created again after someone has deleted it.
-                    if replacement != adopted and name != self._notes.progress.kubernetes_job:
+                    was_created = replacement == adopted or name == self._notes.progress.kubernetes_job
+                    if not was_created:
                         is_first_pod = self._job.starts == 1 and not replacement
                         await self._stopping.wait_for_predecessors(self._lineage, is_first_pod=is_first_pod)
                         view.start(await self._create(attempt, replacement, payload, stored))
                     else:
-                        view.doubt()
+                        view.doubt()  # The view has missed the Job's earlier events.
                     self._unstopped_job = name
                     self._deadline.start()
                     self._apply_deadline(limit)
@@ -184,7 +202,7 @@ class PodAttempt:
                     raise HandlerFailed(f"{disrupted} before it finished") from None
                 self._notes.warn(f"{disrupted}, and will be replaced without using an attempt")
                 replacement += 1
-                await self._waiter.pause()
+                await self._waiter.pause()  # This does not sleep. It only rules out earlier shared reads.
 
     async def _find_adoptable(self, attempt: render.AttemptId) -> int | None:
         """Return the replacement number of the attempt's latest Job. Its payload and template may be outdated."""
@@ -194,18 +212,26 @@ class PodAttempt:
         return max((int(number) for number in numbers if number.isdecimal()), default=None)
 
     async def _jobs_of(self, attempt: render.AttemptId) -> Sequence[Live]:
+        """Return the metadata of an attempt's Jobs: the first one and its replacements."""
         selectors = [f"{label}={value}" for label, value in attempt.labels.items()]
         return await self._waiter.request(lambda: self._cluster.jobs(*selectors))
 
     async def _delete_disrupted(self, attempt: render.AttemptId, successor: str) -> None:
-        """Delete the Jobs that Kubernetes calls failed. Their successor now records the number of disruptions."""
+        """Delete the attempt's earlier Jobs, whose pods were disrupted, and keep only the Job named `successor`.
+
+        They are no longer needed to count the disruptions, because the successor has that number in a label.
+        """
         for metadata in await self._jobs_of(attempt):
             if metadata["name"] != successor:
                 # A deletion in the foreground would wait for a pod on a lost node.
                 await self._waiter.unless_refused(partial(self._cluster.delete_job, metadata, "Background"))
 
     async def _has_owner(self) -> bool:
-        """Return whether the Job's owner exists. Kubernetes would otherwise delete the Job at once."""
+        """Return whether a Job can be created, which requires that the handler's owner, if it has one, exists.
+
+        Kubernetes would delete a Job with a missing owner at once, so that is reported as blocking the attempt. An
+        owner that exists is copied to the handler, because a restored resource has a new UID.
+        """
         if (owner := self._handler.owner) is None:
             return True
         if (live := await self._cluster.live_owner(owner, self._waiter.since)) is None:
@@ -218,9 +244,13 @@ class PodAttempt:
     async def _create(
         self, attempt: render.AttemptId, replacement: int, payload: bytes, stored: types_pb2.Job
     ) -> Live | None:
-        """Create the Job, and return it unless it existed. A denied request is repeated until the start timeout."""
+        """Create the Job and return it, or return None if it already exists.
+
+        An obstacle that can pass, such as a quota or an outage, is reported, and the request is repeated. Raises
+        HandlerFailed if the Job is invalid, the start timeout passes, or the job expires before its first pod.
+        """
         self._start.reset()
-        is_first = stored.attempt == 1 and not (replacement or stored.starts_before_retry)
+        is_first_pod = stored.attempt == 1 and replacement == 0 and stored.starts_before_retry == 0
         while True:
             try:
                 async with self._waiter.turn():
@@ -247,14 +277,17 @@ class PodAttempt:
                 else:
                     self._notes.block("KubernetesUnavailable", f"waiting for the Kubernetes API: {error}")
             self._start.check_timeout(self._notes.cause)
+            # The delay grows with the wait, up to a limit.
             delay_s = max(self._start.waited_s() / 4, cluster.RETRY_S)
             await self._waiter.pause(min(delay_s, start_reports.RECHECK_S * 2))
-            if is_first and 0 < stored.expires_at_ms <= self._clock.wall_ms():
+            can_expire = is_first_pod and stored.expires_at_ms > 0
+            if can_expire and stored.expires_at_ms <= self._clock.wall_ms():
                 raise HandlerFailed(
                     with_detail("the job expired before it could start", self._notes.cause), permanent=True
                 )
 
     def _render(self, attempt: render.AttemptId, replacement: int, payload: bytes) -> Live:
+        """Build the manifest of the attempt's Job."""
         return delivery.render(
             self._cluster.pool,
             self._handler,
@@ -269,20 +302,26 @@ class PodAttempt:
         )
 
     async def _follow(self, name: str, view: JobView) -> object:
-        disruption = ""
+        """Watch a Job until it has an outcome, and return its pod's result.
+
+        Meanwhile, report why the pod is slow to start or to finish. Raises HandlerFailed if the attempt fails, and
+        _Disrupted if the pod must be replaced.
+        """
+        disruption = ""  # Describes the first disruption, once there has been one.
         disrupted_pods = set[str]()
         while True:
             is_overdue = self._start.is_overdue()
             live, job_pods = await self._observe(name, view, must_read=bool(disruption) or is_overdue)
             live = await self._check_job(name, live, job_pods)
-            # A Job from version 0.2 replaces a disrupted pod by itself.
+            # Only a Job from version 0.2 has a podFailurePolicy, and it replaces a disrupted pod by itself.
             if not disruption and "podFailurePolicy" not in live["spec"]:
                 disruption = attempts.disruption(live, job_pods)
                 if disruption and attempts.ending(live) is None:
                     # A Job that was suspended would start another pod as soon as it is resumed.
                     await self._stopping.halt(name, {render.DISRUPTION: disruption})
+            # Passing an empty Job judges each pod by its own status alone.
             disrupted_pods.update(pod["metadata"]["name"] for pod in job_pods if attempts.disruption({}, [pod]))
-            # Kubernetes may have started that other pod already, and then its outcome counts.
+            # Kubernetes may already have replaced a disrupted pod, and then the new pod's success counts.
             intact = [pod for pod in job_pods if pod["metadata"]["name"] not in disrupted_pods]
             if any(attempts.has_succeeded(live, pod, self._clock.wall_ms()) for pod in intact):
                 return await self._succeed(live, job_pods, intact)
@@ -296,20 +335,26 @@ class PodAttempt:
                 await self._start.report(live, job_pods, view, is_overdue=is_overdue)
                 await self._waiter.pause(self._start.recheck_s(RECHECK_S), view.changed)
             else:
-                self._check_running(live, job_pods[-1])
+                newest_pod = job_pods[-1]
+                self._check_running(live, newest_pod)
                 await self._waiter.pause(RECHECK_S, view.changed)
 
     async def _check_job(self, name: str, live: Live | None, job_pods: Sequence[Live]) -> Live:
-        """Return the Job with all that is known of it. Raises HandlerFailed if the attempt cannot continue."""
+        """Process a new state of the Job, and return the Job with any pod failure that is not yet saved on it.
+
+        This also updates the Job's store labels, copies its log, and notes a failure of its newest pod. Raises
+        HandlerFailed if a runner has already failed the attempt, or the Job was deleted or ran out of time.
+        """
         if live is not None and attempts.ending(live) is not None and all(map(pod_status.is_finished, job_pods)):
-            self._unstopped_job = None
+            self._unstopped_job = None  # No pod is left to wait for.
         if live is not None and (verdict := attempts.recorded_verdict(live)) is not None:
             raise verdict
         if live is None or pods.is_deleting(live):
-            # Deleting a Job stops a CronJob's run, so it also stops the run of a resource that replaces one.
+            # As with a CronJob, deleting the Job of a JobScheduler or FlowTemplate stops it without a retry.
             is_final = self._handler.owner is not None
             raise HandlerFailed(f"Job {name} was deleted before it finished", permanent=is_final)
-        if not self._store_labels.items() <= live["metadata"]["labels"].items():
+        has_store_labels = self._store_labels.items() <= live["metadata"]["labels"].items()
+        if not has_store_labels:
             # The Job predates an upgrade or a restore. From now on, this store decides when it stops.
             await self._waiter.unless_refused(lambda: self._cluster.patch_job(name, self._store_labels))
         self._copy_log(name, job_pods)
@@ -320,24 +365,30 @@ class PodAttempt:
         return self._failures.include_in(live)
 
     async def _wait_for_disrupted(self, view: JobView, job_pods: Sequence[Live], disruption: str) -> None:
-        """Wait for the next change, or raise _Disrupted if the pods have stopped."""
+        """Pause once if a disrupted pod may still be running. Otherwise, finish its log and raise _Disrupted."""
         if self._stopping.must_wait_for(job_pods):
             await self._waiter.pause(start_reports.RECHECK_S, view.changed)
             return
+        # A pod that is unfinished by now has been given up with its node, so no more of its log will arrive.
         is_lost = bool(job_pods) and not pod_status.is_finished(job_pods[-1])
         await self._drain_log(0 if is_lost else _LOG_DRAIN_S)
         raise _Disrupted(disruption)
 
     async def _observe(self, name: str, view: JobView, *, must_read: bool) -> tuple[Live | None, Sequence[Live]]:
-        """Return the Job and its pods. The watches can say that they are under way, but anything else is read."""
+        """Return the Job, or None if it is gone, and its pods, oldest first.
+
+        The watches can lag, so their view is trusted only while the Job is starting or running. Any other state is
+        read from the API server, as is every state if `must_read` is set.
+        """
         view.changed.clear()
-        live, job_pods = view.job, view.pods
-        if live is not None and not (must_read or view.is_doubtful):
+        live = view.job
+        job_pods = view.pods
+        if live is not None and not must_read and not view.is_doubtful:
             if attempts.is_under_way(live, job_pods):
                 return live, job_pods
             is_alone = len(job_pods) == 1 and not pods.is_deleting(live)
             if is_alone and attempts.has_succeeded(live, job_pods[0], self._clock.wall_ms()):
-                # A success is decided by the pod alone.
+                # Reading that one pod confirms a success, and is cheaper than reading the Job and listing its pods.
                 pod = await self._waiter.request(partial(self._cluster.find_pod, job_pods[0]["metadata"]["name"]))
                 if pod is not None and attempts.has_succeeded(live, pod, self._clock.wall_ms()):
                     return live, [pod]
@@ -358,6 +409,7 @@ class PodAttempt:
             self._log.update(latest)
 
     async def _drain_log(self, timeout_s: float) -> None:
+        """Give the tasks that copy the pods' logs this long to finish, and then cancel them."""
         if self._copies:
             with contextlib.suppress(TimeoutError):
                 async with time_limit(self._clock) as limit:
@@ -367,19 +419,24 @@ class PodAttempt:
             task.cancel()
 
     def _check_running(self, live: Live, pod: Live) -> None:
+        """End the wait for the pod's start, and report or clear a problem that may keep the pod from succeeding."""
         self._start.reset()
-        if problem := attempts.running_problem(pod, pod_status.main_containers(live["spec"]["template"])[0]):
+        first_container = pod_status.main_containers(live["spec"]["template"])[0]
+        if problem := attempts.running_problem(pod, first_container):
             self._notes.block(*problem)
         else:
             self._notes.unblock()
 
     async def _succeed(self, live: Live, job_pods: Sequence[Live], candidates: Sequence[Live]) -> object:
-        """Return the result of the candidate that has succeeded."""
+        """Record the Job's success, and return the result of the pod among `candidates` that has succeeded.
+
+        `candidates` are those of `job_pods` whose result may be used.
+        """
         self._notes.unblock()
         self.succeeded_job = live["metadata"]["name"]
         if all(map(pod_status.is_finished, job_pods)):
             self._unstopped_job = None
-        # Copying the log can take a while, during which the pod could be deleted.
+        # Read the result first, because the pod could be deleted while the rest of its log is copied.
         result = await pod_results.read(
             self._cluster, self._job, self._notes, live, candidates, self._log, max_wait_s=self._log_max_wait_s()
         )
@@ -387,16 +444,22 @@ class PodAttempt:
         return result
 
     async def _failure(self, live: Live, job_pods: Sequence[Live]) -> HandlerFailed:
+        """Return the error for a failed Job, with the last line of its log. The log is awaited only if it has ended."""
         self._notes.unblock()
         await self._drain_log(_LOG_DRAIN_S if all(map(pod_status.is_finished, job_pods)) else 0)
         failure = attempts.recorded_failure(live) or pod_status.failure(job_pods)
         return failure.as_error(self._handler, self._log.writer.last_line if self._log else "")
 
     def _log_max_wait_s(self) -> float:
-        """Stop waiting for a log before a time limit would fail an attempt whose pod has succeeded."""
-        deadlines_s = (self._deadline.at_s, self._job.deadline and self._job.deadline.timestamp())
+        """Return how long to wait for an unavailable log, from which a successful pod's result is read.
+
+        The wait ends before the handler's deadline or the attempt's timeout would fail the attempt.
+        """
+        timeout_at_s = self._job.deadline.timestamp() if self._job.deadline else None
+        deadlines_s = (self._deadline.at_s, timeout_at_s)
         margin_s = _DEADLINE_MARGIN_S + pod_results.LOG_TRIES * cluster.RETRY_S
-        return min([pod_results.LOG_OUTAGE_S, *(end - self._now_s() - margin_s for end in deadlines_s if end)])
+        times_left_s = [end_s - self._now_s() - margin_s for end_s in deadlines_s if end_s]
+        return min([pod_results.LOG_OUTAGE_S, *times_left_s])
 
     def _now_s(self) -> float:
         return self._clock.wall_ms() / 1_000

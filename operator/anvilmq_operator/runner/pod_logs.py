@@ -52,6 +52,7 @@ class PodLog:
         """Record the pod's latest state. None means that it has been deleted or replaced."""
         self._pod = pod or self._pod
         self._is_over = pod is None or pod_status.is_finished(pod)
+        # Wake every container's reader, and give them a new event for the next update.
         self._updated.set()
         self._updated = asyncio.Event()
 
@@ -59,6 +60,7 @@ class PodLog:
         """Copy output until the pod has finished."""
         try:
             async with asyncio.TaskGroup() as tasks:
+                # Ordinary init containers run one after another. Sidecars and main containers run side by side.
                 for name in pod_status.init_containers(self._pod, sidecars=True):
                     tasks.create_task(self._follow(name, restarts=True))
                 for name in pod_status.init_containers(self._pod, sidecars=False):
@@ -69,15 +71,18 @@ class PodLog:
             self.writer.flush()
 
     async def _follow(self, container: str, *, restarts: bool = False) -> None:
+        """Copy one container's output until it has ended. `restarts` means that it can run again after it exits."""
         failures = 0
         while True:
-            updated, state = self._updated, pod_status.container_state(self._pod, container)
+            updated = self._updated  # Taken before the read, so that an update during the read is not missed.
+            state = pod_status.container_state(self._pod, container)
             is_last = self._is_over or ("terminated" in state and not restarts)
-            error = await self._read(container, follow=not is_last) if state.keys() - {"waiting"} else ""
+            has_started = bool(state.keys() - {"waiting"})
+            error = await self._read(container, follow=not is_last) if has_started else ""
             failures = failures + 1 if error else 0
             if failures == _FINAL_TRIES:
                 self._job.log(f"cannot read the log of container {container}: {error}", level="warning")
-            if is_last and not 0 < failures < _FINAL_TRIES:
+            if is_last and (not error or failures >= _FINAL_TRIES):
                 return
             # A stream also ends when the log is rotated or the kubelet is busy, without any change to the pod.
             with contextlib.suppress(TimeoutError):

@@ -36,12 +36,17 @@ async def read(
     *,
     max_wait_s: float,
 ) -> object:
-    """Return the result of a Job that has succeeded. `max_wait_s` limits the wait for an outage of the log API."""
-    # A webhook can insert a container before the template's first one.
+    """Return the result of a Job that has succeeded, from its pod's termination message or the last line of its log.
+
+    A result that cannot be read is returned as a marker of an unavailable result. `max_wait_s` limits the wait for an
+    outage of the log API.
+    """
+    # The result comes from the template's first container. In the pod, a webhook may have put another before it.
     container = pod_status.main_containers(live["spec"]["template"])[0]
     source = live["metadata"]["labels"].get(RESULT_FROM)
     try:
-        if (pod := next((pod for pod in job_pods if pods.phase(pod) == "Succeeded"), None)) is None:
+        pod = next((pod for pod in job_pods if pods.phase(pod) == "Succeeded"), None)
+        if pod is None:
             raise results.Unusable(
                 f"the pod of Job {live['metadata']['name']} was deleted before it was read; {_RUN_AGAIN}"
             )
@@ -58,32 +63,44 @@ async def read(
 async def _last_line(
     kubernetes: Cluster, notes: Notes, pod: str, container: str, copied: Mapping[str, bytes], max_wait_s: float
 ) -> tuple[bytes, int]:
-    """Return the container's last line, and the length of the longest line before it."""
-    query, now = {"container": container, "timestamps": "true"}, kubernetes.now
-    tries, give_up_at = 0, now() + max_wait_s
+    """Return the container's last line, and the length of the longest line that was read before it.
+
+    `copied` has the last line of each container as it was copied to the job's log. A failed read is repeated up to
+    LOG_TRIES times, and an outage uses no tries until `max_wait_s` has passed. Raises results.Unusable.
+    """
+    query = {"container": container, "timestamps": "true"}
+    tries = 0
+    give_up_at = kubernetes.now() + max_wait_s
     while True:
         is_outage = False
         try:
-            count, last, longest = scan = await _scan_tail(kubernetes, pod, query, copied)
+            scan = await _scan_tail(kubernetes, pod, query, copied)
+            count, last, longest = scan
             # The API server ends a broken stream like a complete one, so only a second read can confirm the end.
             # The copy to the job's log is such a read.
-            if not (last and last == copied.get(container)) and scan != await _scan_tail(kubernetes, pod, query, {}):
+            matches_copy = bool(last) and last == copied.get(container)
+            if not matches_copy and scan != await _scan_tail(kubernetes, pod, query, {}):
                 problem = "two reads of it differ"
             elif not count:
                 raise results.empty_log(pod)
             elif match := LINE.fullmatch(last):
                 notes.unblock()
-                return match[2].removesuffix(b"\r"), longest
+                _timestamp, text = match.groups()
+                return text.removesuffix(b"\r"), longest
             else:
                 # The kubelet reports its own errors as lines without a timestamp.
                 problem = results.quote(last)
         except aiohttp.ClientResponseError as error:
             if error.status == 404:
                 raise results.Unusable(f"pod {pod} was deleted before its log was read; {_RUN_AGAIN}") from None
-            problem, is_outage = f"{error.status} {error.message}", error.status != 400
+            problem = f"{error.status} {error.message}"
+            is_outage = error.status != 400
         except (aiohttp.ClientError, TimeoutError) as error:
-            problem, is_outage = str(error) or type(error).__name__, True
-        tries += not (is_outage and now() < give_up_at)
+            problem = str(error) or type(error).__name__
+            is_outage = True
+        is_tolerated = is_outage and kubernetes.now() < give_up_at
+        if not is_tolerated:
+            tries += 1
         if tries >= LOG_TRIES:
             raise results.Unusable(f"the log of pod {pod} cannot be read ({problem}); {_RUN_AGAIN}")
         notes.block("KubernetesUnavailable", f"waiting for the log of pod {pod}: {problem}")

@@ -80,11 +80,13 @@ class PodRunner:
         """Return the function that runs the handler's jobs."""
 
         async def run(job: Job, payload: bytes) -> object:
+            """Run one attempt in a pod, and then schedule the clean-up of its Job."""
             attempt = PodAttempt(self.cluster, self.watches, self._cleaner, self._failures, self._app, handler, job)
             try:
                 return await self._until_handover(attempt.run(payload))
             except asyncio.CancelledError:
-                # The broker cannot see pods. It starts clean-up, or frees a slot, as soon as this job is not active.
+                # Stop the pod before the cancellation is reported. The broker cannot see pods, and starts the flow's
+                # clean-up steps, or frees its slot, as soon as this job is not active.
                 if job.flow_id and job.cause == "cancel_requested":
                     await self._until_handover(attempt.stop())
                 raise

@@ -40,22 +40,23 @@ class Predecessor(NamedTuple):
 
 
 def of_job(job_id: str) -> Predecessor:
-    """Return the attempts of one job."""
+    """Return the predecessor that selects the Jobs and pods of all attempts of one job."""
     return Predecessor(Kind.OWN_JOB, f"{attempt.JOB_ID}={job_id}")
 
 
 def find(job: Job, nodes: Lineage, unsettled: Collection[str] | None, *, is_first_pod: bool) -> tuple[Predecessor, ...]:
-    """Return everything that a job's next pod follows.
+    """Return selectors for the pods that a job's next pod must wait for if their attempts have ended.
 
     Args:
         job: The job that needs a pod.
-        nodes: Its lineage, if it belongs to a flow.
+        nodes: The path from its flow's root down to it, which is empty outside a flow.
         unsettled: The IDs of its dependencies whose pods may have outlived them, or None if they are not known.
         is_first_pod: Whether the job has never had a pod.
     """
     labels = attempt.relations(job.id, job.queue, job.group_id, job.scheduler)
     whole_flow = f"{attempt.FLOW_ID}={job.flow_id}"
     is_wide = _width(nodes) >= WIDE_LOOP
+    # A clean-up step follows the pods of the graph that it cleans up after.
     predecessors = [Predecessor(Kind.CLEANUP, selector) for selector in lineage.cleaned_graphs(nodes)]
     if not is_first_pod:
         predecessors.append(of_job(job.id))
@@ -68,12 +69,15 @@ def find(job: Job, nodes: Lineage, unsettled: Collection[str] | None, *, is_firs
             selector += f",{attempt.FLOW_ID}!={job.flow_id}"
         predecessors.append(Predecessor(Kind.SCHEDULER, selector))
     for slot, holder in attempt.slot_labels(job.headers).items():
+        # Select the pods that have this slot's label, but belong to another holder of the slot.
         predecessors.append(Predecessor(Kind.SLOT, f"{slot},{slot}!={holder}"))
+    # If the dependencies are unknown, or too many for one selector, the whole flow stands in for them.
     if unsettled is None or len(unsettled) > _MAX_LISTED_JOBS:
         predecessors.append(Predecessor(Kind.DEPENDENCY, whole_flow))
     elif unsettled:
         predecessors.append(Predecessor(Kind.DEPENDENCY, f"{attempt.JOB_ID} in ({','.join(sorted(unsettled))})"))
-    if nodes and nodes[-1].root.job.starts_before_retry and not is_wide:
+    was_retried_manually = bool(nodes) and nodes[-1].root.job.starts_before_retry != 0
+    if was_retried_manually and not is_wide:
         predecessors.append(Predecessor(Kind.RETRIED_RUN, whole_flow))
     return tuple(predecessors)
 
@@ -82,6 +86,7 @@ def dependencies(step: FlowTree, graph: FlowTree) -> list[FlowTree] | None:
     """Return the siblings that a step depends on, directly or not, or None if one of them is missing."""
     siblings = {child.job.node_key: child for child in graph.children}
     names = list(step.step.depends_on)
+    # The list grows during the loop, which therefore reaches the indirect dependencies too.
     for name in names:
         if name not in siblings:
             return None
@@ -90,7 +95,7 @@ def dependencies(step: FlowTree, graph: FlowTree) -> list[FlowTree] | None:
 
 
 def unsettled_jobs(tree: FlowTree) -> set[str] | None:
-    """Return the jobs in a subtree whose pods may have outlived them, or None if part of it is missing."""
+    """Return the IDs of the jobs in a subtree that may still have a pod, or None if the tree is truncated."""
     nodes = list(_walk(tree))
     if any(node.truncated for node in nodes):
         return None
@@ -98,7 +103,12 @@ def unsettled_jobs(tree: FlowTree) -> set[str] | None:
 
 
 def _is_unsettled(job: types_pb2.Job) -> bool:
-    # A runner completes a job only after all of its pods have stopped. A step that is marked as done has a message.
+    """Return whether a job may still have a pod, because it has started and no worker has completed it.
+
+    A jobless node, such as a loop, never has a pod of its own.
+    """
+    # A runner completes a job only after all of its pods have stopped. A finish message shows that a user
+    # marked the step as done instead.
     was_completed_by_worker = job.state == types_pb2.JOB_STATE_COMPLETED and not job.finish_message
     return job.starts > 0 and not job.jobless and not was_completed_by_worker
 
@@ -110,13 +120,15 @@ def _walk(tree: FlowTree) -> Iterator[FlowTree]:
 
 
 def _width(nodes: Lineage) -> int:
-    """Return how many items the loops around a step can run at a time."""
+    """Estimate how many items the loops around a step can run at a time. `nodes` is its path from the flow's root."""
     width = 1
     for loop, item in itertools.pairwise(nodes):
         if loop.root.step.kind != STEP_KIND_FOR_EACH:
             continue
-        # The broker reports only the unfinished items. An item's key is its position, which also bounds their number.
+        # The loop's size is unknown, but is at least its unfinished items, and at least this item's position plus one.
         key = item.root.job.node_key
-        items = max(loop.root.job.pending_children, int(key) + 1 if key.isdecimal() else 1)
-        width *= min(items, loop.root.step.parallelism or items)
+        position = int(key) if key.isdecimal() else 0
+        items = max(loop.root.job.pending_children, position + 1)
+        parallelism = loop.root.step.parallelism  # 0 means no limit.
+        width *= min(items, parallelism) if parallelism else items
     return width

@@ -57,29 +57,38 @@ async def _serve(config: RunnerConfig) -> None:
 async def running(
     app: Anvil, config: RunnerConfig, access: Access, address: str | None = None, clock: Clock | None = None
 ) -> AsyncIterator[tuple[Worker | SharedWorker, Callable[[], None]]]:
-    """Run the handlers on an app. Yield the worker, and a function that starts a graceful shutdown."""
+    """Run the handlers on an app. Yield the worker, and a function that starts a graceful shutdown.
+
+    The operator's managed pool gets a SharedWorker, whose queues can change. Any other pool gets a plain Worker.
+    `address` is where the worker's HTTP server listens.
+    """
     clock = clock or SystemClock()
     is_managed = config.pool.is_managed(config.handlers)
     async with contextlib.AsyncExitStack() as stack:
         pods: PodRunner | None = None
         worker: Worker | SharedWorker
+        # Without configured handlers, they are read from the pool later, and may need pods.
         if not config.handlers or any(handler.pod is not None for handler in config.handlers):
             # Deferred so that a pool with only HTTP handlers does not load the Kubernetes client.
             from anvilmq_operator.runner import managed, pod_runner
 
             pods = await stack.enter_async_context(pod_runner.started(config.pool, access, app, clock))
+        # In a managed pool with pods, ManagedRunner loads each handler on demand instead.
         if pods is None or not is_managed:
             _define_handlers(app, config, pods, stack)
         if is_managed:
+            # The memory limit decides how many jobs can run across all queues.
             total = max(config.concurrency, (settings.read_memory_limit_mib() - _BASE_MIB) // _RUN_MIB)
             worker = SharedWorker(
                 app, concurrency=config.concurrency, total=total, name=config.pool.worker_name, http=address
             )
             stack.push_async_callback(worker.stop)
             if pods is None:
+                # False means that a queue is not detached, because HTTP handlers run in this process.
                 await worker.serve({queue: False for handler in config.handlers for queue in handler.queues})
             else:
-                stack.callback(pods.tasks.create_task(managed.ManagedRunner(app, worker, pods).follow()).cancel)
+                following = pods.tasks.create_task(managed.ManagedRunner(app, worker, pods).follow())
+                stack.callback(following.cancel)
         else:
             pools = [
                 Pool(config.queues[first : first + MAX_QUEUES], config.concurrency, detached=pods is not None)
@@ -88,7 +97,8 @@ async def running(
             worker = Worker(app, pools=pools, prefetch=0, name=config.pool.worker_name, http=address)
             await stack.enter_async_context(worker)
         stopping = asyncio.Event()
-        stack.callback(asyncio.create_task(_shut_down(worker, pods, stopping, clock)).cancel)
+        shutdown = asyncio.create_task(_shut_down(worker, pods, stopping, clock))
+        stack.callback(shutdown.cancel)
         yield worker, stopping.set
 
 
@@ -122,9 +132,10 @@ def _define_handlers(
 async def _shut_down(
     worker: Worker | SharedWorker, pods: PodRunner | None, stopping: asyncio.Event, clock: Clock
 ) -> None:
+    """Once `stopping` is set, stop taking jobs, and release those with pods for the next runner to adopt."""
     await stopping.wait()
     # Upgrading the chart replaces the broker and the runner together. A release that cannot reach the broker would
-    # count as a stall, so wait for it to return.
+    # count as a stall, so wait for the worker to reconnect.
     give_up_ms = clock.monotonic_ms() + pool.HANDOVER_S * 1_000
     while pods is not None and pods.is_busy and not worker.ready and clock.monotonic_ms() < give_up_ms:
         await clock.sleep(0.1)

@@ -39,7 +39,9 @@ class SharedReads:
     async def read(
         self, key: Hashable, call: Callable[[], Awaitable[T]], *, since: float | None = None, interval_s: float = 0.0
     ) -> T:
-        """Return the result of a call that started after a time, or raise its error.
+        """Return the result of the key's latest call if it started after `since`, and otherwise make a new call.
+
+        A KubeError or AnvilError is raised to every caller that was already waiting when the call started.
 
         Args:
             key: Identifies the calls that are equivalent.
@@ -50,14 +52,21 @@ class SharedReads:
         """
         now = self.now()
         if now > self._pruned_at + 1:
-            recent = (item for item in self._reads.items() if item[1].callers or item[1].started_at > now - _KEEP_S)
-            self._reads, self._pruned_at = dict(recent), now
+            # At most once per second, forget the old reads that no caller is using.
+            self._reads = {
+                other_key: other
+                for other_key, other in self._reads.items()
+                if other.callers or other.started_at > now - _KEEP_S
+            }
+            self._pruned_at = now
         read = self._reads.setdefault(key, _Read())
         read.callers += 1
         try:
             async with read.lock:
                 # A caller that is repeating a failed read must not get the same error again.
-                if read.started_at <= (now if since is None or isinstance(read.outcome, Exception) else since):
+                if since is None or isinstance(read.outcome, Exception):
+                    since = now
+                if read.started_at <= since:
                     await self._clock.sleep(max(read.started_at + interval_s - self.now(), 0))
                     started_at = self.now()
                     try:

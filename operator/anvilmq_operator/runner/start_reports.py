@@ -38,7 +38,8 @@ class StartReports:
     def is_waiting(self, job_pods: Sequence[Live]) -> bool:
         """Return whether a Job's latest pod has yet to start.
 
-        A start is remembered, because a watch that lags can deliver an earlier state after a read.
+        A pod that was once seen to have started never counts as waiting again, because a watch that lags can deliver
+        an earlier state after a read. `job_pods` are ordered from oldest to newest.
         """
         if not job_pods:
             return True
@@ -59,6 +60,7 @@ class StartReports:
         return now - self._began_at
 
     def is_overdue(self) -> bool:
+        """Return whether the wait has reached the start timeout. A timeout of 0 means no limit."""
         return 0 < self._timeout_s <= self.waited_s()
 
     def check_timeout(self, cause: str) -> None:
@@ -67,9 +69,11 @@ class StartReports:
             raise HandlerFailed(with_detail(f"the pod did not start within {self._timeout_s} seconds", cause))
 
     def recheck_s(self, longest_s: float) -> float:
-        """Return the time until the next report, which grows with the wait."""
+        """Return the time until the next report. It grows with the wait, up to `longest_s` and any start timeout."""
         interval_s = max(RECHECK_S * self._cluster.pace, self.waited_s() / 20)
-        return min(interval_s, longest_s, self._timeout_s or longest_s)
+        if self._timeout_s:
+            interval_s = min(interval_s, self._timeout_s)
+        return min(interval_s, longest_s)
 
     async def report(self, job: Live, job_pods: Sequence[Live], view: JobView, *, is_overdue: bool) -> None:
         """Report what delays the Job's pod. Raise HandlerFailed if the wait was overdue when the pods were read."""
@@ -85,6 +89,10 @@ class StartReports:
             self.check_timeout(cause)
 
     async def _find_cause(self, job: Live, pod: Live | None) -> str:
+        """Return why a Job's pod has not started, or an empty string. `pod` is None if there is none yet.
+
+        The sources that cost requests are consulted only after a few seconds, or to improve on a known cause.
+        """
         recently = self._cluster.now() - RECHECK_S / 2
         waited_s = self.waited_s()
         if pod is not None:
@@ -92,7 +100,9 @@ class StartReports:
         else:
             cause = "the Job is suspended" if job["spec"].get("suspend") else ""
         if cause or waited_s >= RECHECK_S:
+            # A problem with the workspace's claim is more specific than the pod's own status.
             cause = await self._waiter.request(lambda: self._workspace.start_problem(job, recently)) or cause
+        # Events are read earlier if the start timeout is shorter, so that its error can name a cause.
         if not cause and waited_s >= min(RECHECK_S, self._timeout_s or RECHECK_S):
             warning = await self._waiter.request(lambda: self._cluster.last_warning(pod or job, recently))
             cause = pods.without_subject(warning)

@@ -32,7 +32,11 @@ _TIMEOUT_MARGIN_S: Final = 2.0
 
 
 class Stopping:
-    """The waits of one attempt."""
+    """Waits for pods to stop on behalf of one attempt.
+
+    A predecessor selects pods that the attempt's pod must not overlap with once their own attempts have ended. A pod
+    is lost if it has not terminated `lostPodTimeoutSeconds` after it should have.
+    """
 
     def __init__(
         self,
@@ -55,7 +59,7 @@ class Stopping:
         self._waiter = waiter
 
     async def wait_for_predecessors(self, nodes: Lineage, *, is_first_pod: bool) -> None:
-        """Wait until no pod of an ended attempt that the next pod follows may be running."""
+        """Find the predecessors of the job's next pod, and wait until the pods of their ended attempts have stopped."""
         unsettled = await self._waiter.request(partial(self._find_unsettled, nodes))
         await self.wait_for(predecessors.find(self._job, nodes, unsettled, is_first_pod=is_first_pod))
 
@@ -65,11 +69,18 @@ class Stopping:
             return
         is_cleanup = any(one.kind is Kind.CLEANUP for one in earlier)
         stop = partial(self._cleaner.stop_ended, earlier, self._job.scheduler)
-        while self.must_wait_for(await self._waiter.shared_read(earlier, stop), is_cleanup=is_cleanup):
+        while True:
+            # Attempts with the same predecessors share one call, which returns the pods that are still stopping.
+            stopping = await self._waiter.shared_read(earlier, stop)
+            if not self.must_wait_for(stopping, is_cleanup=is_cleanup):
+                return
             await self._waiter.pause(cluster.RETRY_S)
 
     async def halt(self, job_name: str, annotations: Mapping[str, str]) -> bool:
-        """Make Kubernetes stop a Job's pods and start no others, and record why. Return whether that was allowed."""
+        """Make Kubernetes stop a Job's pods and start no others, and add annotations that record why.
+
+        Returns False if the API server refuses the change.
+        """
         change = partial(self._cluster.patch_job, job_name, {}, annotations, spec={"parallelism": 0})
         return await self._waiter.unless_refused(change)
 
@@ -81,18 +92,23 @@ class Stopping:
                 is_halted = error is not None and await self.halt(job_name, attempts.verdict_record(error))
                 while True:
                     listed = await self._waiter.request(lambda: self._cluster.pods(f"{attempt.JOB_NAME}={job_name}"))
+                    # Unless the Job was halted, only a pod that is being deleted is sure to stop.
                     if not self.must_wait_for([pod for pod in listed if is_halted or pods.is_deleting(pod)]):
                         return
                     await self._waiter.pause(cluster.RETRY_S)
 
     def must_wait_for(self, stopping: Sequence[Live], *, is_cleanup: bool = False) -> bool:
-        """Return whether one of the pods may still be running, and report it."""
+        """Return whether one of the pods may still be running, and if so, report that it blocks the attempt.
+
+        A lost pod only causes a warning. `is_cleanup` means that the waiting job is a clean-up step.
+        """
         timeout_s = self._handler.lost_pod_timeout_seconds
         now_ms = self._cluster.clock.wall_ms()
         for pod in stopping:
             subject = f"pod {pod['metadata']['name']} on node {pod['spec'].get('nodeName', 'none')}"
             if attempts.may_be_running(pod, timeout_s, now_ms):
                 # CleanupDeferred restarts the time limit of clean-up, so it is only for a wait that is sure to end.
+                # A timeout of 0 never gives a pod up, so 1 second is used to tell whether the pod is overdue.
                 will_end = pods.is_deleting(pod) and attempts.may_be_running(pod, timeout_s or 1, now_ms)
                 reason = "CleanupDeferred" if is_cleanup and will_end else "PodTerminating"
                 self._notes.block(reason, f"waiting for {subject} to terminate")
@@ -102,29 +118,32 @@ class Stopping:
         return False
 
     def _max_wait_s(self) -> float:
+        """Return how long an outcome may wait for the pod to terminate: its grace period plus a margin."""
         grace_s = (self._handler.pod or {}).get("spec", {}).get("terminationGracePeriodSeconds")
         wait_s = REPORT_AFTER_S + (grace_s if isinstance(grace_s, int) else _DEFAULT_GRACE_S)
         if self._job.deadline is None:
             return wait_s
-        # The broker's timeout would replace the outcome. The pods that follow this one still wait for it.
+        # Report before the attempt times out, which would replace its outcome. Later pods still wait for this one.
         left_s = self._job.deadline.timestamp() - self._cluster.clock.wall_ms() / 1_000
         return min(wait_s, left_s - _TIMEOUT_MARGIN_S)
 
     async def _find_unsettled(self, nodes: Lineage) -> set[str] | None:
+        """Return the IDs of the flow's jobs whose leftover pods this job must wait for, or None if they are unknown."""
         if not self._job.flow_id:
             return set()
         unsettled = await dependencies.find_unsettled(self._app, self._cluster.shared, nodes, self._waiter.since)
         if unsettled is None:
             return None
-        # The broker no longer knows the place of a job that was deleted by force, or by a retry of its loop.
+        # A job that was deleted by force, or by a retry of its loop, may have been a dependency, so it counts as one.
         for job_id in self._watches.unfollowed_jobs(self._job.flow_id):
-            # Most of these belong to other replicas, and asking about them for each pod would grow with a loop.
+            # Most of these run in other replicas. Any cached answer will do, or each item of a loop would ask again.
             read = partial(self._is_removed, job_id)
             if await self._cluster.shared.read(("removed", job_id), read, since=-math.inf):
                 unsettled.add(job_id)
         return unsettled
 
     async def _is_removed(self, job_id: str) -> bool:
+        """Return whether the broker says that a job does not exist. One that cannot be looked up may still exist."""
         try:
             await self._cleaner.fetch(job_id)
         except errors.NotFound:

@@ -23,12 +23,13 @@ class TimeLimit:
             self._timer = asyncio.create_task(self._expire(seconds))
 
     def cancel(self) -> None:
+        """Stop the timer, if it has been started."""
         if self._timer is not None:
             self._timer.cancel()
 
     async def _expire(self, seconds: float) -> None:
         await self._clock.sleep(max(seconds, 0))
-        self._timeout.reschedule(0)
+        self._timeout.reschedule(0)  # A deadline in the past interrupts the block at once.
 
 
 @contextlib.asynccontextmanager

@@ -16,6 +16,8 @@ T = TypeVar("T")
 class Waiter:
     """Repeats an attempt's requests, and knows how old a shared read may be.
 
+    Each request takes a turn, which is a place in the semaphore that limits the pending requests of its queue.
+
     Attributes:
         since: The attempt accepts a shared read that started after this time. None demands a new read.
     """
@@ -31,7 +33,7 @@ class Waiter:
         return self._cluster.turns[self._queue]
 
     async def pause(self, seconds: float = 0.0, until: asyncio.Event | None = None) -> None:
-        """Wait, for less time if the event is set. Whatever was read before the pause is then outdated."""
+        """Sleep for `seconds`, or until the event is set. From then on, the attempt accepts no earlier shared read."""
         self.since = None
         if until is not None:
             await self._cluster.wait_for(until, seconds)
@@ -52,7 +54,10 @@ class Waiter:
         return await self.request(lambda: self._cluster.shared.read(key, call, since=self.since))
 
     async def unless_refused(self, change: Callable[[], Awaitable[None]]) -> bool:
-        """Make a change that the attempt can do without if a policy forbids it. Return whether it was made."""
+        """Make an optional change, and return whether it was made.
+
+        If the API server denies it or finds it invalid, warn and return False. Any other error is retried.
+        """
 
         async def try_change() -> bool:
             try:
@@ -67,5 +72,6 @@ class Waiter:
         return await self.request(try_change)
 
     def _on_error(self, reason: str, message: str) -> None:
+        """Report an outage as blocking the attempt, and accept no shared read from before it."""
         self.since = None
         self._notes.block(reason, message)

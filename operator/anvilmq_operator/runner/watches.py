@@ -63,7 +63,7 @@ class JobView:
             self._objects["Job"].setdefault(created["metadata"]["name"], created)  # The watch can be faster.
 
     def replace(self, job: Live | None, pods: Sequence[Live]) -> None:
-        """Record a fresh read. `changed` must have been clear at its start."""
+        """Replace the state with a fresh read. The caller must clear `changed` before it starts that read."""
         self._objects["Job"] = {job["metadata"]["name"]: job} if job else {}
         self._objects["Pod"] = {pod["metadata"]["name"]: pod for pod in pods}
         # An event that arrived in the meantime may have been newer than the read.
@@ -132,21 +132,23 @@ class Watches:
                 tasks.create_task(self._watch(model.WORKER_POOL, query, lambda _: self.pool_changed.set()))
 
     async def _follow(self, kind: str, selector: str) -> None:
-        """Watch a kind, and reconnect whenever the watch has missed a change."""
-        on_event, reconnected = partial(self._apply, kind), asyncio.Event()
+        """Watch the Jobs or pods that match a selector, and restart the watch if a periodic check finds it behind."""
+        on_event = partial(self._apply, kind)
+        reconnected = asyncio.Event()
         while True:
             async with asyncio.TaskGroup() as tasks:
                 watch = tasks.create_task(self._watch(kind, {"labelSelector": selector}, on_event, reconnected.set))
                 is_current = True
                 while is_current:
-                    # A new watch does not report the objects that were deleted before it started.
+                    # Check right after a reconnection too, because a new watch does not report earlier deletions.
                     await self._cluster.wait_for(reconnected, CHECK_S)
                     is_current = await self._check(kind, selector)
                 _log.info("watch_restarted", kind=kind)
                 watch.cancel()
 
     def _apply(self, kind: str, event: dict[str, Any]) -> None:
-        event["object"].get("metadata", {}).pop("managedFields", None)
+        """Pass a watch event to the views of its Job. A deletion makes their attempts read the state again."""
+        event["object"].get("metadata", {}).pop("managedFields", None)  # This is large and never used.
         if kind == "Pod" and event["type"] != "ERROR":
             self._failures.note(event["object"])
             self._index(event["object"], is_gone=event["type"] == "DELETED")
@@ -157,10 +159,12 @@ class Watches:
                 view.update(kind, event["object"])
 
     def _index(self, pod: Live, *, is_gone: bool) -> None:
-        name, labels = pod["metadata"]["name"], pod["metadata"].get("labels", {})
+        """Add a flow's pod to the index of unfinished pods, or remove it once it has finished or is gone."""
+        name = pod["metadata"]["name"]
+        labels = pod["metadata"].get("labels", {})
         if (flow_id := labels.get(attempt.FLOW_ID)) is None:
             return
-        if not (is_gone or pod_status.is_finished(pod)):
+        if not is_gone and not pod_status.is_finished(pod):
             self._unfinished[flow_id][name] = (_job_name(pod), labels.get(attempt.JOB_ID, ""))
             return
         self._unfinished[flow_id].pop(name, None)
@@ -168,7 +172,10 @@ class Watches:
             del self._unfinished[flow_id]
 
     async def _check(self, kind: str, selector: str) -> bool:
-        """Put the views that differ from a list in doubt, and return False if there are any."""
+        """Compare the views with a fresh list, and return False if the watch has missed a change.
+
+        A view that differs from the list is marked as doubtful, so that its attempt reads the state again.
+        """
         views = ((name, view) for name, group in self._views.items() for view in group if not view.is_doubtful)
         before = [(name, view, view.updates[kind], view.versions(kind)) for name, view in views]
         if not before:
@@ -176,13 +183,14 @@ class Watches:
         try:
             listed = await self._list_versions(kind, selector)
         except KubeError:
-            # Each attempt then reports the outage, until its own read succeeds.
+            # A restart of the watch would not help. Make each attempt read for itself, so that it reports the outage.
             for _, view, *_ in before:
                 view.doubt()
             return True
         await self._cluster.clock.sleep(cluster.RETRY_S)  # The events that were on their way arrive in this time.
         is_current = True
         for name, view, updates, versions in before:
+            # A view that has changed since the snapshot cannot be compared with the list.
             has_news = view.is_doubtful or view.updates[kind] != updates or view.versions(kind) != versions
             if name in self._views and not has_news and listed[name] != versions:
                 view.doubt()
@@ -203,7 +211,7 @@ class Watches:
             except KubeError as error:
                 if not error.is_throttled:
                     raise
-                # A read by every attempt would add to the load.
+                # Retry here, because raising would make every attempt send its own read to a busy API server.
                 await self._cluster.clock.sleep(cluster.RETRY_S)
             else:
                 return listed
@@ -215,12 +223,13 @@ class Watches:
         on_event: Callable[[dict[str, Any]], None],
         on_reconnect: Callable[[], None] = lambda: None,
     ) -> None:
-        for number in itertools.count():
+        """Pass each event of a watch to `on_event`, and reconnect whenever the stream ends, until cancelled."""
+        for earlier_tries in itertools.count():
             try:
                 async with self._cluster.watch(kind, query) as content:
                     if kind == "Pod":
                         self._unfinished.clear()  # The new watch repeats the pods that still exist.
-                    if number:
+                    if earlier_tries > 0:
                         on_reconnect()
                     async for line in _lines(content):
                         on_event(msgspec.json.decode(line))

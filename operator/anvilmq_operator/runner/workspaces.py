@@ -60,7 +60,11 @@ class NotReady(Exception):
 
 
 class StepWorkspace:
-    """Gives the Jobs of one attempt their claim. Its methods raise KubeError and HandlerFailed."""
+    """Gives the Jobs of one attempt their claim. Its methods raise KubeError and HandlerFailed.
+
+    A scope is the part of a flow that shares one PersistentVolumeClaim: the whole flow, or a nested run with a private
+    workspace. The claim's owner is a Job with the same name, whose labels hold the workspace's state.
+    """
 
     def __init__(self, cluster: Cluster, app: Anvil, notes: Notes, flow_id: str) -> None:
         self._cluster = cluster
@@ -71,17 +75,27 @@ class StepWorkspace:
 
     @property
     def _name(self) -> str:
+        """The name of both the scope's claim and its owner."""
         return pod_workspace.name(self._scope_id)
 
     async def attach(
         self, job: Live, handler: Handler, nodes: Lineage, since: float | None, *, is_replacement: bool
     ) -> None:
-        """Mount the claim in a rendered Job, and record its UID in the broker. Also raises NotReady."""
+        """Find or create the claim, mount it in a Job's manifest, and record its UID in the broker.
+
+        Also raises NotReady.
+
+        Args:
+            nodes: The path from the flow's root down to the step.
+            since: A shared read is accepted if it started after this time. None demands a new read.
+            is_replacement: Whether the Job replaces one whose pod was disrupted, and so needs the same claim.
+        """
         assert handler.workspace is not None
         if not nodes or nodes[0].root.job.job_id != self._flow_id:
             problem = "a pod with a workspace runs only in a flow that its runner can read; run its template"
             raise HandlerFailed(problem, permanent=True)
-        progress, path = self._notes.progress, handler.workspace.mount_path
+        progress = self._notes.progress
+        path = handler.workspace.mount_path
         if is_replacement and progress.workspace:
             claim = await self._require(progress.workspace)
         else:
@@ -120,6 +134,7 @@ class StepWorkspace:
         return f"; failed or cancelled runs keep the claims {listed}; to release one, run: {command}"
 
     def _mount(self, job: Live, path: str, access_modes: Sequence[str]) -> None:
+        """Add the claim to a Job's pod template. A template that cannot take it fails the job permanently."""
         try:
             pod_workspace.mount(
                 job["spec"]["template"], self._scope_id, path, is_shared=pod_workspace.SHARED in access_modes
@@ -128,6 +143,10 @@ class StepWorkspace:
             raise HandlerFailed(str(error), permanent=True) from None
 
     async def _record(self, uid: str, nodes: Sequence[types.Job]) -> None:
+        """Save the claim's UID in the progress of the step, and of the loops and templates around it in its scope.
+
+        `nodes` is the path from the flow's root down to the step.
+        """
         progress = self._notes.progress
         is_private = self._scope_id != self._flow_id
         progress.workspace = uid
@@ -135,9 +154,12 @@ class StepWorkspace:
         self._notes.save()
         # Retention can delete the jobs inside a completed loop or template, so those nodes get the record too.
         record = {WORKSPACE_KEY: uid} | ({SCOPE_KEY: self._scope_id} if is_private else {})
-        inside = itertools.dropwhile(lambda node: is_private and node.job_id != self._scope_id, nodes[1:-1])
+        step = nodes[-1]
+        inside = list(nodes[1:-1])  # The nodes between the root and the step.
+        if is_private:
+            inside = list(itertools.dropwhile(lambda node: node.job_id != self._scope_id, inside))
         enclosing = {node.job_id: record for node in inside if node.jobless}
-        for job_id, value in {nodes[-1].job_id: progress, **enclosing}.items():
+        for job_id, value in {step.job_id: progress, **enclosing}.items():
             text = msgspec.json.encode(value).decode()
             request = ReportProgressRequest(job_id=job_id, progress_json=text, without_lease=True)
             await self._call(ReportProgressResponse, request)
@@ -149,8 +171,12 @@ class StepWorkspace:
         return claim
 
     async def _provide(self, job: Live, scope: Scope, path: str, since: float | None) -> Live:
-        """Return a claim that has the files of every completed step, and create it if none has completed."""
-        # An earlier read is enough to use a claim that has been checked, but not to change anything.
+        """Return the scope's claim, and create it if it is missing.
+
+        Raises HandlerFailed if a completed step left its files on a claim that is gone, and NotReady while an earlier
+        claim is still in use or being deleted.
+        """
+        # A shared read is enough to find a claim that is ready. Anything else needs a new read, which None demands.
         reads: list[float | None] = [None]
         if since is not None:
             reads = [since, None]
@@ -159,10 +185,11 @@ class StepWorkspace:
             claim = await self._find(_CLAIM, read_since)
             is_usable = bool(owner and claim and not pods.is_deleting(owner) and not pods.is_deleting(claim))
             uid = claim["metadata"]["uid"] if claim and is_usable else ""
+            # The owner gets this label at the end of this method, so the claim has passed the checks below.
             if claim and owner and owner["metadata"]["labels"].get(render.CLAIM_UID) == uid:
                 await self._warn_of_sharing(owner, scope)
                 return claim
-        # The Jobs are read first. One that is missing or reported by now has its outcome in the broker.
+        # List the Jobs before asking the broker, so that a step that completes in between shows up in one of them.
         earlier = await self._cluster.jobs(f"{pod_workspace.SCOPE}={scope.id}")
         await self._require_no_files_elsewhere(uid)
         await self._vacate_earlier_claims(earlier, uid, job["metadata"]["labels"][attempt.JOB_ID])
@@ -175,21 +202,29 @@ class StepWorkspace:
         return claim
 
     async def _warn_of_sharing(self, owner: Live, scope: Scope) -> None:
-        """Warn once if a second nested run that asks for its own size gets the claim of the first."""
+        """Warn in the flow's log if a nested run asks for its own size, but gets a claim that another run created.
+
+        The owner's FIRST_USER label names that other run. It is cleared afterwards, so the warning appears only once.
+        """
         first_user = owner["metadata"]["labels"].get(render.FIRST_USER)
         if not first_user or not any(one.workspace.size for one in scope.declarations):
             return
-        if first_user == scope.declarations[0].node_id:
+        outermost = scope.declarations[0]
+        if first_user == outermost.node_id:
             return
         # Another step may have given the warning since the owner was read.
         if (current := await self._find("Job")) and current["metadata"]["labels"].get(render.FIRST_USER):
-            text = describe_sharing(scope.declarations[0].template["metadata"]["name"])
+            text = describe_sharing(outermost.template["metadata"]["name"])
             line = types.JobLogLine(at_ms=self._cluster.clock.wall_ms(), level="warning", line=text)
             request = AppendJobLogsRequest(job_id=self._flow_id, lines=[line], without_lease=True)
             await self._call(AppendJobLogsResponse, request)
             await self._cluster.patch_job(self._name, {render.FIRST_USER: ""})
 
     async def _require_no_files_elsewhere(self, uid: str) -> None:
+        """Fail the job permanently if a completed step of this scope used a claim other than the one with this UID.
+
+        That step's files are lost. `uid` is empty if there is no usable claim.
+        """
         completed = jobs.JobFilter(flow_id=self._flow_id, states=[types.JOB_STATE_COMPLETED])
         request = jobs.ListJobsRequest(
             filter=completed, view=types.JOB_VIEW_FULL, oldest_first=True, page_size=1_000, omit_payloads=True
@@ -203,12 +238,12 @@ class StepWorkspace:
         ]
         if not lost:
             return
-        # No step that the first one depends on has used the claim.
+        # Suggest a retry from the earliest such step, because none of the steps before it needs the lost files.
         first = min(lost, key=lambda job: job.started_at_ms)
         nodes = await self._patiently(
             lambda: lineage.fetch(self._app, self._cluster.shared.read, self._flow_id, first.job_id)
         )
-        path = ".".join(node.root.job.node_key for node in nodes[1:])
+        path = ".".join(node.root.job.node_key for node in nodes[1:])  # A step's path omits the flow's root.
         raise HandlerFailed(
             f"the run's workspace, claim {self._name}, was deleted with the files of step {path}; start a new run, "
             f"or repeat that step with: kubectl anvilmq flow retry {self._flow_id} --from {path}",
@@ -223,11 +258,14 @@ class StepWorkspace:
                 raise NotReady(f"claim {self._name} was deleted, and Job {metadata['name']} may still be using it")
 
     async def _create_claim(self, job: Live, scope: Scope, path: str, owner: Live | None) -> Live:
-        """Create the owner and the claim, unless the step's Job is refused. Owners alone could fill a quota of Jobs."""
+        """Create the claim, and its owner if there is none, provided that a dry run of the step's Job is not denied.
+
+        After a refusal, the owner is deleted again, because owners alone could fill a quota of Jobs.
+        """
         _, workspace, template = scope.sized
-        job = copy.deepcopy(job)
+        job = copy.deepcopy(job)  # The caller mounts the claim in the original later.
         self._mount(job, path, [workspace.access_mode])
-        # Otherwise, two runs could keep creating and giving up their owners at the same moments.
+        # Without the lock, two runs could keep creating and giving up their owners at the same moments.
         async with _LOCKS.setdefault(_CREATION_LOCK, asyncio.Lock()):
             owner = owner or await self._create(render.owner(job, scope.id, workspace, template))
             try:
@@ -260,7 +298,10 @@ class StepWorkspace:
         return await self._patiently(lambda: self._app.client.call(response_type, request))
 
     async def _patiently(self, call: Callable[[], Awaitable[T]]) -> T:
-        """Repeat a call without taking a turn, because the attempt that calls `attach` already holds one."""
+        """Repeat a call until the API server or the broker responds, and report the wait as blocking the attempt.
+
+        Unlike `Waiter.request`, this does not acquire the queue's semaphore, which the caller of `attach` holds.
+        """
         return await self._cluster.patiently(call, self._notes.block)
 
 
@@ -281,9 +322,10 @@ async def collect(cluster: Cluster, cleaner: cleanup.Cleaner) -> None:
             for metadata in await _jobs(cluster, pod_workspace.SCOPE):
                 by_scope[metadata["labels"][pod_workspace.SCOPE]].append(metadata)
             for scope_id, group in by_scope.items():
+                # Deleting the Job that owns the claim makes Kubernetes delete the claim.
                 owner = next((item for item in group if item["name"] == pod_workspace.name(scope_id)), None)
                 if owner is None or await _has_expired(cluster, cleaner, scope_id, owner):
-                    # The cleaner decides when the other Jobs have finished.
+                    # A step's Job is deleted only after the cleaner has labelled it as reported.
                     for metadata in (item for item in group if item is owner or attempt.REPORTED in item["labels"]):
                         await cluster.delete_job(metadata, "Background")
         except (KubeError, errors.AnvilError) as error:
@@ -292,15 +334,23 @@ async def collect(cluster: Cluster, cleaner: cleanup.Cleaner) -> None:
 
 
 async def _has_expired(cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str, owner: Live) -> bool:
-    labels, now_ms = owner["labels"], cluster.clock.wall_ms()
-    keep, missing_since = labels.get(render.KEEP_FAILED, ""), labels.get(render.MISSING_SINCE, "")
+    """Return whether a workspace can be deleted, and keep the labels of the Job that owns its claim up to date.
+
+    `scope_id` is the broker's job ID for the run that uses the workspace. `owner` is the metadata of that Job.
+    """
+    labels = owner["labels"]
+    now_ms = cluster.clock.wall_ms()
+    keep = labels.get(render.KEEP_FAILED, "")
+    missing_since = labels.get(render.MISSING_SINCE, "")
     keep_s = int(keep) if keep.isdecimal() else 86_400
     try:
         node = await cleaner.fetch(scope_id)
     except (errors.NotFound, errors.InvalidArgument):
+        # Unless the label shows that the broker's data was replaced, a missing run has been deleted for good.
         if labels.get(attempt.STORE_ID) in (None, (await cleaner.store_labels()).get(attempt.STORE_ID)):
             return True
-        # The broker may have started on the wrong volume, in which case the flow can return.
+        # The broker may have started on the wrong volume, in which case the flow can return. Keep the claim for
+        # `keep_s` from the time that the run was first missed.
         if missing_since.isdecimal():
             return int(missing_since) + keep_s * 1_000 <= now_ms
         await cluster.patch_job(owner["name"], {render.MISSING_SINCE: str(now_ms)})
@@ -312,6 +362,8 @@ async def _has_expired(cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str
         await cluster.patch_job(owner["name"], {render.MISSING_SINCE: ""})
     if pod_workspace.has_expired(node, keep_s, now_ms):
         return True
-    if (kept := "true" if node.finished_at_ms else "") != labels.get(render.KEPT, ""):
+    # The label lets a quota error name the claims that only finished runs are keeping.
+    kept = "true" if node.finished_at_ms else ""
+    if kept != labels.get(render.KEPT, ""):
         await cluster.patch_job(owner["name"], {render.KEPT: kept})
     return False
