@@ -19,7 +19,8 @@ async def post_changes(events: Events, broker: model.Resource, status: Mapping[s
     if old_size and size and drift.quantity(size) > drift.quantity(old_size):
         await events.post(broker, "Resized", f"the volume was expanded to {size}")
 
-    if conditions.is_true(previous, Condition.REACHABLE):
+    is_restarting = conditions.reason_of(status, Condition.UP_TO_DATE) == Reason.UPGRADING
+    if conditions.is_true(previous, Condition.REACHABLE) and not is_restarting:
         reachable = conditions.find(status, Condition.REACHABLE)
         if reachable["status"] == Status.FALSE:
             await events.post(broker, Reason.UNREACHABLE, reachable["message"], warning=True)

@@ -150,7 +150,8 @@ class Upgrades:
         followed = self._followed[namespace]
         current = image_changes.current_image(observed)
         is_healthy = followed.member.is_healthy and observed.serves
-        member = replace(followed.member, image=current, is_healthy=is_healthy)
+        has_new_volume = image_changes.has_new_volume(followed.changes, observed)
+        member = replace(followed.member, image=current, is_healthy=is_healthy, has_new_volume=has_new_volume)
         followed.member = member
 
         state = self._progress()

@@ -14,7 +14,6 @@ from anvilmq_operator.render import backup
 
 LABEL: Final = "before-upgrade"
 MAX_CHANGES: Final = 4
-"""A rollback or a fixed image is a change too, and must not displace the backup from before the upgrade."""
 RESTART_MS: Final = 120_000
 """A broker that has been unready for less than this is expected back."""
 _MAX_MESSAGE: Final = 1_024
@@ -72,7 +71,27 @@ def updated(changes: Changes, observed: Observed, spec: model.BrokerSpec, image:
         cause = _lasting_obstacle(observed, spec) or _outage(observed)
     if change.is_pending and cause:
         change = change.without_backup(cause)
-    return (change, *earlier)[:MAX_CHANGES]
+    return (change, *_make_room(earlier))
+
+
+def _make_room(changes: Changes) -> Changes:
+    """Drop one change from a full history: the oldest that has no backup, or else the oldest of all.
+
+    A rollback or a fixed image is a change too, and must not displace the backup from before the upgrade.
+    """
+    if len(changes) < MAX_CHANGES:
+        return changes
+    without_backup = [index for index, change in enumerate(changes) if not change.backup]
+    dropped = max(without_backup, default=len(changes) - 1)
+    return changes[:dropped] + changes[dropped + 1 :]
+
+
+def has_new_volume(changes: Changes, observed: Observed) -> bool:
+    """Return whether the broker's volume was replaced after the latest change of its image, as in a restore."""
+    if not changes or observed.claim is None:
+        return False
+    created_at: str = observed.claim["metadata"]["creationTimestamp"]
+    return created_at > changes[0].time
 
 
 def with_applied(changes: Changes, current: str) -> Changes:

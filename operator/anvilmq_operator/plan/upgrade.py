@@ -44,6 +44,7 @@ class Member(msgspec.Struct, frozen=True):
         is_healthy: Whether it is ready and not stalled, so that a failure would be the image's fault.
         is_absent: Whether it cannot restart now, for example because it is paused or suspended.
         is_needed: Whether a resource in its namespace needs a newer broker.
+        has_new_volume: Whether its volume was replaced after it got its image.
     """
 
     namespace: str
@@ -54,6 +55,7 @@ class Member(msgspec.Struct, frozen=True):
     is_absent: bool = False
     is_needed: bool = False
     turn: Turn | None = None
+    has_new_volume: bool = False
 
 
 class Policy(msgspec.Struct, frozen=True):
@@ -72,12 +74,14 @@ class Progress(msgspec.Struct, frozen=True):
         is_stopped: Whether failed turns keep any other from starting.
         next_turns: The namespaces whose turn can start now.
         bystanders: The namespaces that get the image now without a turn, because they could not prove it.
+        is_proof_awaited: Whether some Broker is waiting for the first success.
     """
 
     is_proven: bool = False
     is_stopped: bool = False
     next_turns: frozenset[str] = frozenset()
     bystanders: frozenset[str] = frozenset()
+    is_proof_awaited: bool = False
 
 
 class Decision(msgspec.Struct, frozen=True):
@@ -120,7 +124,8 @@ def progress(members: Collection[Member], policy: Policy, now_ms: int) -> Progre
     if has_candidate and not is_proven and policy.limit != 0:
         bystanders = set()
     is_stopped = len(failed) >= places and len(failed) == len(unfinished)
-    return Progress(is_proven, is_stopped, frozenset(next_turns), frozenset(bystanders))
+    is_proof_awaited = bool(waiting) and not is_proven and policy.limit != 0
+    return Progress(is_proven, is_stopped, frozenset(next_turns), frozenset(bystanders), is_proof_awaited)
 
 
 def decide(member: Member, state: Progress, policy: Policy, now_ms: int, *, is_running: bool) -> Decision:
@@ -139,7 +144,10 @@ def decide(member: Member, state: Progress, policy: Policy, now_ms: int, *, is_r
         can_prove = member.is_healthy and not member.is_absent
         return Decision(policy.image, _enter(Phase.BACKING_UP, policy, now_ms) if can_prove else None)
     if phase is not None:
-        return Decision(policy.image, _continue(member, policy, now_ms, is_running=is_running and not is_outdated))
+        # A broker that needed a restore has not shown that the image can open the databases of the others.
+        would_mislead = member.has_new_volume and state.is_proof_awaited
+        has_succeeded = is_running and not (is_outdated or would_mislead)
+        return Decision(policy.image, _continue(member, policy, now_ms, is_running=has_succeeded))
     if not is_outdated or member.namespace in state.bystanders:
         return Decision(policy.image)
     if member.namespace in state.next_turns:

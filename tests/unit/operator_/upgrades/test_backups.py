@@ -57,6 +57,16 @@ async def test_edit_of_the_image_is_backed_up_but_undoing_it_is_not(fleet, backu
     assert changes(fleet) == [(NEW, OLD, "there is no backup, because the Broker is suspended"), (OLD, NEW, NAME)]
 
 
+async def test_changes_without_a_backup_do_not_displace_one_that_has_it(fleet, backups):
+    await fleet.create("alpha", backup=BACKUP)
+    await fleet.restart(NEW)
+    for number in range(5):
+        await fleet.edit("alpha", backup=BACKUP, image=f"registry.test/mine:{number}", suspend=True)
+    assert len(changes(fleet)) == 4
+    assert changes(fleet)[0][1] == "registry.test/mine:4"
+    assert changes(fleet)[-1] == (OLD, NEW, NAME)
+
+
 async def test_status_says_that_a_broker_without_spec_backup_has_none(fleet, backups):
     await fleet.create("alpha")
     await fleet.restart(NEW)

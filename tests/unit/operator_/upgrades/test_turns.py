@@ -4,8 +4,9 @@ import copy
 import json
 import random
 
-from anvilmq_operator import model
+from anvilmq_operator import conditions, model
 from anvilmq_operator.plan import notice_bodies, notice_subjects, notices
+from anvilmq_operator.render.names import CLAIM
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 from tests.unit.operator_.harness import make_scheduler
 from tests.unit.operator_.replicas import STORAGE
@@ -74,6 +75,23 @@ async def test_undoing_the_first_upgrade_does_not_expose_the_next_broker(fleet):
     await fleet.edit("alpha", suspend=True, image=OLD)
     await fleet.restart()
     assert (fleet.having(BAD), fleet.reason("beta")) == ([], "UpgradeStopped")
+
+
+async def test_broker_whose_volume_was_replaced_does_not_prove_the_image(fleet):
+    await fleet.create("alpha", "beta")
+    await fleet.restart(NEW)
+    await fleet.roll_out("alpha", readyReplicas=0)
+    await fleet.let_time_run_out("alpha")
+    metadata = {"name": CLAIM, "creationTimestamp": conditions.rfc3339(fleet.harness.clock.wall_ms())}
+    spec = {"resources": {"requests": {"storage": "1Gi"}}}
+    fleet.api.put("PersistentVolumeClaim", {"metadata": metadata, "spec": spec}, "alpha")
+    await fleet.edit("alpha", image=NEW)
+    await fleet.roll_out("alpha")
+    assert (fleet.image("beta"), fleet.reason("beta")) == (OLD, "UpgradeStopped")
+
+    await fleet.edit("beta", image=OLD)
+    await fleet.reconcile("alpha")
+    assert fleet.reason("alpha") == "Pinned"
 
 
 async def test_failure_causes_one_notice(fleet):
@@ -199,8 +217,8 @@ async def test_resource_that_needs_the_new_version_is_progressing_and_its_broker
     await fleet.restart(NEW, max_concurrent_upgrades=1)
     fleet.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
-    conditions = harness.conditions("JobScheduler", "nightly")
-    assert (conditions["Ready"], conditions["Reconciling"]) == ("False/BrokerUpgrading", "True/Retrying")
+    states = harness.conditions("JobScheduler", "nightly")
+    assert (states["Ready"], states["Reconciling"]) == ("False/BrokerUpgrading", "True/Retrying")
     assert "spec.image" not in json.dumps(harness.status("JobScheduler", "nightly"))
 
     await fleet.roll_out("alpha")
