@@ -111,7 +111,7 @@ class Stopping:
                 # A timeout of 0 never gives a pod up, so 1 second is used to tell whether the pod is overdue.
                 will_end = pods.is_deleting(pod) and attempts.may_be_running(pod, timeout_s or 1, now_ms)
                 reason = "CleanupDeferred" if is_cleanup and will_end else "PodTerminating"
-                self._notes.block(reason, f"waiting for {subject} to terminate")
+                self._notes.block(reason, f"waiting for {subject} to terminate{_orphan_remedy(pod)}")
                 return True
             if not pod_status.is_finished(pod):
                 self._notes.warn(f"{subject} did not terminate in time, so it is considered lost")
@@ -151,3 +151,12 @@ class Stopping:
         except (errors.InvalidArgument, errors.PermissionDenied):
             return False
         return False
+
+
+def _orphan_remedy(pod: Live) -> str:
+    """Return the end of a message about a pod whose Job was deleted with `--cascade=orphan`, or an empty string."""
+    metadata = pod["metadata"]
+    if metadata.get("ownerReferences") or pods.is_deleting(pod):
+        return ""
+    # The runner stops a pod through its Job, and has no permission to delete pods.
+    return f"; it has no Job, so the runner cannot stop it; to stop it, run: kubectl delete pod {metadata['name']}"

@@ -151,6 +151,20 @@ async def test_step_waits_for_the_pod_of_a_dependency_that_has_ended(pipelines, 
         assert (await pipelines.complete_next())["metadata"]["labels"]["anvilmq.io/step"] == "restore"
 
 
+async def test_wait_for_a_pod_that_has_lost_its_job_names_the_remedy(pipelines, rig):
+    name = await pipelines.define(step("migrate"), step("restore", "migrate", runIf="Finished"))
+    async with pipelines.runner():
+        run = await pipelines.start(name)
+        rig.set_pod(first := await pipelines.next_job(), "Running", RUNNING)
+    rig.api.drop("Job", first["metadata"]["name"])
+    await handle_of(rig, first).cancel()
+    async with pipelines.runner():
+        message = await rig.until_blocked(await active_step(pipelines, run, "restore"), "PodTerminating")
+    assert message.endswith(
+        f"the runner cannot stop it; to stop it, run: kubectl delete pod {first['metadata']['name']}-pod"
+    )
+
+
 async def test_step_does_not_wait_for_a_pod_that_it_does_not_depend_on(pipelines, rig):
     approve = {"name": "approve", "signal": {}}
     name = await pipelines.define(step("migrate"), approve, step("report", "approve"))
