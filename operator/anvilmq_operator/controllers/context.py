@@ -119,6 +119,10 @@ class Context:
         for key in (*users, *outer_templates):
             self.registry.sent.discard(key)  # The broker must check it against the template again.
             self.queue.add(key)
+        for outer in outer_templates:
+            for key in self.registry.dependents_of(outer.namespace, outer.name):
+                if key.kind == model.FLOW_RUN:
+                    self.queue.add(key)  # It may be waiting for this template to be applied.
 
     def _queue_now(self, key: model.Key) -> None:
         """Queue a key. Unlike `self.queue.add`, this can be passed as a callback before `queue` is assigned."""
@@ -152,7 +156,7 @@ class Context:
         """Return the FlowTemplate, reading it from the API server on a cache miss."""
         known = self.registry.templates.get((namespace, name))
         if known is not None and known.exists:
-            return known
+            return msgspec.structs.replace(known, applying_nested=self.registry.find_applying_nested(namespace, name))
         resource = await observe.resource(self.kube, model.Key(model.FLOW_TEMPLATE, namespace, name))
         return TemplateView(name) if resource is None else view.template_view(resource)
 

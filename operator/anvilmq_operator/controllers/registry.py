@@ -296,6 +296,15 @@ class Registry:
         views = (self.templates.get((namespace, name)) for name in self.inner_templates(namespace, template))
         return {one.slots for one in views if one is not None and one.slots is not None}
 
+    def find_applying_nested(self, namespace: str, template: str) -> str:
+        """Return the name of a template that this one nests and that is being applied, or an empty string."""
+        _, *nested_names = self.inner_templates(namespace, template)
+        for name in nested_names:
+            nested = self.templates.get((namespace, name))
+            if nested is not None and nested.is_being_applied:
+                return name
+        return ""
+
     def lacks_inner_template(self, key: model.Key) -> bool:
         """Return whether this is a FlowTemplate that nests, at any depth, a template that does not exist."""
         names = self.inner_templates(key.namespace, key.name) if key.kind == model.FLOW_TEMPLATE else []

@@ -185,11 +185,14 @@ class RunLine:
         return self._can_start(earlier)
 
     def _can_start(self, pending: _Pending) -> bool:
-        """Return whether a run's submission has begun, or its template is applied and has any version that it requires."""
+        """Return whether a run can be submitted, now or as soon as the operator has applied an edit of its template."""
         if pending.may_exist:
             return True
         template = self._registry.templates.get((pending.key.namespace, pending.template))
-        if template is None or not template.hash:  # The hash is empty until the template is applied.
+        if template is None:
+            return False
+        is_applied = bool(template.hash)
+        if not (is_applied or template.is_being_applied):
             return False
         return not pending.version or pending.version == template.version
 

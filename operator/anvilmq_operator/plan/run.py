@@ -76,6 +76,10 @@ def decide(resource: model.Resource, broker: BrokerView, template: TemplateView,
         if (step := _await_version(resource, template, now_ms)) is not None:
             return step
         obstacle = view.template_obstacle(template)
+        if obstacle is None and template.applying_nested:
+            # The broker would start the run from that template's previous spec.
+            message = f"the nested FlowTemplate {template.applying_nested} is being applied"
+            obstacle = Reason.TEMPLATE_NOT_READY, message
     if obstacle is not None:
         missing = broker.state is BrokerState.MISSING
         return Step(status=waiting(resource, Verdict(*obstacle), now_ms), needs_broker=missing)

@@ -55,6 +55,13 @@ class TemplateView(msgspec.Struct, frozen=True):
     needs_newer_broker: bool = False
     slots: tuple[str, str] | None = None
     """Identifies the slots that its runs compete for, if it has a concurrency limit."""
+    applying_nested: str = ""
+    """The name of a template that it nests, at any depth, and that is being applied."""
+
+    @property
+    def is_being_applied(self) -> bool:
+        """Whether its spec has yet to be accepted or rejected, which happens as soon as the broker is available."""
+        return self.exists and not (self.hash or self.is_stuck or self.needs_newer_broker)
 
     @property
     def problem(self) -> str:

@@ -16,6 +16,7 @@ from tests.unit.operator_.runs import apply, resync
 TEMPLATE = "FlowTemplate"
 WORK = {"name": "work", "job": {"queue": "work", "name": "run"}}
 POD = {"name": "migrate", "job": {"pod": pod("v1")}}
+MISSING = {"name": "call", "template": {"name": "missing"}}
 DATABASE = {"name": "database"}
 
 
@@ -139,7 +140,7 @@ async def test_restarted_operator_does_not_submit_the_first_run_that_its_watch_l
 @pytest.mark.parametrize("obstacle", ["template", "version", "parameters", "pause", "policy", "deletion"])
 async def test_run_that_cannot_start_is_passed_over(harness, admin, obstacle):
     await define(harness, "deploy", WORK, concurrency=DATABASE)
-    await define(harness, "broken", {"name": "call", "template": {"name": "missing"}}, concurrency=DATABASE)
+    await define(harness, "broken", MISSING, concurrency=DATABASE)
     reference = {"version": "2"} if obstacle == "version" else {}
     first = put_run(harness, "first", "broken" if obstacle == "template" else "deploy", **reference)
     if obstacle == "parameters":
@@ -156,6 +157,42 @@ async def test_run_that_cannot_start_is_passed_over(harness, admin, obstacle):
         await harness.delete("FlowRun", "first")
         await harness.settle()
     assert await submitted(harness, admin) == ["second"]
+
+
+def edit_without_reconciling(harness, name, *steps, **spec):
+    """Edit a template, and let the operator see that without applying it yet."""
+    edited = harness.api.put(TEMPLATE, {"metadata": {"name": name}, "spec": {"steps": list(steps), **spec}})
+    harness.ctx.registry.remember(model.resource(TEMPLATE, edited))
+
+
+@pytest.mark.parametrize(("edited_step", "expected"), [(WORK, ["first", "second"]), (MISSING, ["second"])])
+async def test_run_keeps_its_place_until_the_edit_of_its_template_is_decided(harness, admin, edited_step, expected):
+    for name in ("deploy", "report"):
+        await define(harness, name, WORK, concurrency=DATABASE)
+    edit_without_reconciling(harness, "deploy", edited_step | {"name": "edited"}, concurrency=DATABASE)
+    announce(harness, put_run(harness, "first", "deploy"))
+    announce(harness, put_run(harness, "second", "report", second=1))
+    await harness.work(model.Key("FlowRun", "shop", "second"))
+    assert await submitted(harness, admin) == []
+    await harness.converge(TEMPLATE, "deploy")
+    assert await submitted(harness, admin) == expected
+
+
+@pytest.mark.parametrize(("edited_step", "expected"), [(WORK, "edited"), (MISSING, "work")])
+async def test_run_waits_until_the_edit_of_a_nested_template_is_decided(harness, admin, edited_step, expected):
+    await define_inner(harness)
+    await define_user(harness, TEMPLATE)
+    await define(harness, "deploy", {"name": "call", "template": {"name": "user"}})
+    edit_without_reconciling(harness, "inner", edited_step | {"name": "edited"})
+    announce(harness, put_run(harness, "run"))
+    await harness.work(model.Key("FlowRun", "shop", "run"))
+    waiting = conditions.find(harness.status("FlowRun", "run"), "Succeeded")
+    assert waiting["message"] == "the nested FlowTemplate inner is being applied"
+    await harness.converge(TEMPLATE, "inner")
+    request = flow_service_pb2.GetFlowRequest(job_id=harness.status("FlowRun", "run")["flowId"])
+    (user,) = (await admin.get_flow(request)).root.children
+    (inner,) = user.children
+    assert [step.job.node_key for step in inner.children] == [expected]
 
 
 async def test_template_that_is_deleted_during_an_outage_frees_its_slot_after_a_restart(harness, admin):
