@@ -314,7 +314,7 @@ async def get_flow(cli: Cli, flow_id: RootId) -> int:
         response = await admin.batch_get_flows(BatchGetFlowsRequest(flow_ids=[flow_id]))
         if not response.flows:
             raise exits.CommandExit(exits.NOT_FOUND, f"error: flow {flow_id} not found (FLOW_NOT_FOUND)")
-        # The summary above shortens the parameter values, so fetch them in full.
+        # The first response has the job counts. This one has the run's template, its time and its full parameters.
         source = await admin.get_flow(GetFlowRequest(job_id=flow_id, depth=1, include_source=True))
     flow = response.flows[0]
     flow.template = source.template

@@ -29,6 +29,10 @@ class _Backup:
     deadline_ms: float
     is_calling: bool = False
 
+    def is_for(self, pending: ImageChange) -> bool:
+        """Return whether this backup was requested for a change, which has no outcome yet."""
+        return replace(self.change, backup="", message="") == pending
+
 
 class UpgradeBackups:
     """Makes one backup for each pending change of an image."""
@@ -41,22 +45,24 @@ class UpgradeBackups:
         self._backups: dict[str, _Backup] = {}
 
     def poll(self, namespace: str, change: ImageChange, *, can_start: bool) -> ImageChange:
-        """Request the backup for an image change, and return the change with the outcome if there is one yet.
+        """Request the backup for an image change that has no outcome yet, and return the change.
 
-        The outcome is in its `backup` field after a success, and in its `message` after a failure or a timeout.
+        After a success, the result has the file name in `backup`. After a failure or a timeout, it has a `message`.
+
+        Args:
+            can_start: Whether the broker can be called now. The time limit runs even if it cannot.
         """
         now_ms = self._clock.monotonic_ms()
-        backup = self._backups.get(namespace)
-        # Start over unless the stored backup is for this same change, apart from its outcome.
-        if backup is None or replace(backup.change, backup="", message="") != change:
+        request = self._backups.get(namespace)
+        if request is None or not request.is_for(change):
             # The deadline is kept only in memory, so the operator's own downtime does not count toward it.
-            backup = _Backup(change, now_ms + self._timeout_s * 1_000)
-            self._backups[namespace] = backup
-        if not backup.change.is_pending:
-            return backup.change
-        if now_ms >= backup.deadline_ms:
+            request = _Backup(change, now_ms + self._timeout_s * 1_000)
+            self._backups[namespace] = request
+        if not request.change.is_pending:
+            return request.change  # This copy has the outcome.
+        if now_ms >= request.deadline_ms:
             return change.without_backup(f"it did not finish within {self._timeout_s:g} seconds")
-        if can_start and not backup.is_calling:
+        if can_start and not request.is_calling:
             self._queue(model.Key(BACKUP, namespace, change.image))
         return change
 

@@ -166,15 +166,18 @@ def recorded_verdict(job: Live) -> HandlerFailed | None:
     return HandlerFailed(verdict.reason, permanent=verdict.permanent)
 
 
-def has_failed(job: Live, job_pods: Sequence[Live]) -> bool:
+def is_failure_due(job: Live, job_pods: Sequence[Live]) -> bool:
     """Return whether the pod failure that is saved on the Job should be reported now.
 
-    The runner normally waits until Kubernetes has marked the Job as failed. That may never happen unless the failed
-    pod is still there and is the only one: Kubernetes does not count a pod that fails just as its Job is suspended,
-    and starts another one later.
+    The runner normally waits until Kubernetes has ended the Job. But Kubernetes overlooks a pod that fails just as its
+    Job is suspended, and starts another one. So the runner waits only while the failed pod is the Job's only pod.
     """
-    will_be_counted = len(job_pods) == 1 and is_finished(job_pods[0]) and not pods.is_deleting(job_pods[0])
-    return recorded_failure(job) is not None and (ending(job) is not None or not will_be_counted)
+    if recorded_failure(job) is None:
+        return False
+    if ending(job) is not None:
+        return True
+    will_end_soon = len(job_pods) == 1 and is_finished(job_pods[0]) and not pods.is_deleting(job_pods[0])
+    return not will_end_soon
 
 
 def _annotation(job: Live, name: str) -> str:

@@ -31,11 +31,12 @@ def settings(backup: Backup | None) -> dict[str, str]:
     if backup.restore_from:
         source = location
         if backup.restore_source:
+            # A source without a URL is a claim, which is mounted at this path.
             source = backup.restore_source.url.rstrip("/") or _SOURCE_PATH
         # Given only a directory, the broker restores the newest backup in it.
         file_name = "" if backup.restore_from == "latest" else backup.restore_from
         values["ANVILMQ_RESTORE_FROM"] = f"{source}/{file_name}"
-        # A broker that is too old for the hold rejects this setting, which is safer than restoring without the hold.
+        # A broker that is too old for this setting rejects it, which is safer than resuming the restored jobs at once.
         values["ANVILMQ_RESTORE_HOLD"] = "1" if backup.restore_hold else ""
     if backup.s3:
         values |= {"AWS_ENDPOINT_URL": backup.s3.endpoint, "AWS_DEFAULT_REGION": backup.s3.region}

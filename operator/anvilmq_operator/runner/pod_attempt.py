@@ -329,7 +329,7 @@ class PodAttempt:
                 await self._wait_for_disrupted(view, job_pods, disruption)
             elif attempts.is_complete(live):
                 return await self._succeed(live, job_pods, job_pods)
-            elif attempts.ending(live) is not None or attempts.has_failed(live, job_pods):
+            elif attempts.ending(live) is not None or attempts.is_failure_due(live, job_pods):
                 raise await self._failure(live, job_pods)
             elif self._start.is_waiting(job_pods):
                 await self._start.report(live, job_pods, view, is_overdue=is_overdue)

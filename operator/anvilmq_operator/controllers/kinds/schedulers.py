@@ -58,20 +58,20 @@ class SchedulerKind(Kind):
             if plan.is_applied(resource):
                 return plan.during_outage(resource, self.broker, status or dict(resource.status), now)
         elif status is not None:
-            return await _add_details(self.ctx, resource, self.broker, status)
+            return await _describe_or_fall_back(self.ctx, resource, self.broker, status)
         elif stored is not None and stored.uid == resource.uid and self._entry and self._entry.is_stalled:
             # The latest edit was rejected, but the broker still has a copy, whose runs must be reported.
             return plan.with_runs(resource, dict(resource.status), stored, now)
         return status
 
 
-async def _add_details(
+async def _describe_or_fall_back(
     ctx: Context, resource: model.Resource, broker: view.BrokerView, status: dict[str, Any]
 ) -> dict[str, Any]:
-    """Add scheduler-specific details to the status.
+    """Finish the reconciliation of a scheduler whose spec was sent to the broker, and return its status.
 
-    If the broker has accepted the spec, add the schedule's description and warnings. Otherwise, apply `spec.suspend` to
-    the previous version that the broker still has, and mention that version.
+    An accepted spec gets its description and warnings. After a rejected edit, the broker keeps running the previous
+    version, so `spec.suspend` is written to that version. Nothing is done if the broker has none, or is unreachable.
     """
     if conditions.is_true(status, Condition.READY):
         return await _describe(ctx, resource, broker, status)

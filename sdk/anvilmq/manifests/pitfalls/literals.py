@@ -65,5 +65,8 @@ def _own_references(value: Any, field: str) -> Iterator[tuple[str, str]]:
     """Yield the path and the text of each AnvilMQ reference in a value, unless it is also Tekton's syntax."""
     for where, text in strings.with_fields(value, field):
         for name in references.names_in(text):
-            if pod_references.is_valid(name) and not foreign_references.found_in(f"$({name})"):
-                yield where, f"$({name})"
+            reference = f"$({name})"
+            is_ours = pod_references.is_valid(name)
+            is_also_tektons = bool(foreign_references.found_in(reference))
+            if is_ours and not is_also_tektons:  # Tekton's syntax gets a warning of its own.
+                yield where, reference
