@@ -78,6 +78,10 @@ class Node:
     def on_log_read(self, container: Container) -> None:
         """Observe that a container's log has been read to its end."""
 
+    async def run_service(self, pod: Object) -> None:
+        """Start a pod that does not belong to a Job."""
+        await self._report(pod, "Running", {"running": {}})
+
     async def serve(self, api: Api) -> None:
         """Register the node, and simulate its pods until cancelled."""
         self._api = api
@@ -110,7 +114,7 @@ class Node:
                 metadata = pod["metadata"]
                 if JOB_NAME not in metadata["labels"]:
                     if change == "ADDED":
-                        tasks.create_task(self._report(pod, "Running", {"running": {}}))
+                        tasks.create_task(self.run_service(pod))
                     continue
                 if change == "ADDED":
                     container = Container(pod, self.choose_program(pod))

@@ -2,6 +2,7 @@
 
 from tests.e2e.campaign.record import condition
 
+_REJECTIONS = ("InvalidSpec", "TemplateNotReady")
 _REACTION_S = 5.0
 """The time that a process on a busy machine may need to act on what it has seen."""
 
@@ -34,23 +35,30 @@ def repetition(record, earlier, later):
     return was_deleted and record.was_down("runner", earlier.ended_at - _REACTION_S, earlier.deleted_at + _REACTION_S)
 
 
-def overtaking(record, earlier, later):
+def overtaking(record, definitions, earlier, later):
     """Return whether a FlowRun may start before one that was created earlier."""
     # operator.md, "Reconciliation": within one second, the order depends on whether the operator was keeping up.
     first, second = earlier["metadata"], later["metadata"]
     if first["creationTimestamp"] == second["creationTimestamp"] and first["name"] > second["name"]:
         return True
-    # operator.md, "Reconciliation": a FlowRun whose template is not ready is passed over.
+    # operator.md, "Reconciliation": a FlowRun whose template is missing or rejected is passed over.
     template = earlier["spec"]["templateRef"]["name"]
     if template == later["spec"]["templateRef"]["name"]:
         return False
     created_at = record.versions[first["name"]][0][0]
     submitted_at = next(at for at, run in record.versions[second["name"]] if run and "flowId" in run.get("status", {}))
+    names = [template]
+    if nested := definitions[template].nested:
+        names.append(nested.name)
+    return any(_was_unusable(record, name, created_at - _REACTION_S, submitted_at + _REACTION_S) for name in names)
+
+
+def _was_unusable(record, template, start, end):
+    """Return whether a template was missing or rejected at some time in a period."""
     versions = record.versions[template]
-    before = [version for at, version in versions if at < created_at - _REACTION_S][-1:] or [None]
-    during = [version for at, version in versions if created_at - _REACTION_S <= at <= submitted_at + _REACTION_S]
-    was_refused = record.has_had_reason(first["name"], "TemplateNotReady")
-    return was_refused or not all(version and is_ready(version) for version in before + during)
+    at_start = [version for at, version in versions if at < start][-1:] or [None]
+    during = [version for at, version in versions if start <= at <= end]
+    return any(one is None or condition(one, "Ready").get("reason") in _REJECTIONS for one in at_start + during)
 
 
 def waiting_run(record, run):

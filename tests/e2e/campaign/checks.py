@@ -160,7 +160,7 @@ def _overtakings(record, definitions, snapshot):
             is_overtaken = snapshot.runs[second].created_at_ms < snapshot.runs[first].created_at_ms
             if is_exclusive and not record.has_action("retry", first):
                 is_overtaken |= first_starts.get(second, math.inf) < first_starts.get(first, 0)
-            if is_overtaken and not allowed.overtaking(record, earlier, later):
+            if is_overtaken and not allowed.overtaking(record, definitions, earlier, later):
                 yield f"order: {later['metadata']['name']} went before {earlier['metadata']['name']} in slot {slot}"
 
 

@@ -15,27 +15,12 @@ from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1 import scheduler_service_pb2 as schedulers
 from bench.pod_scale.api import path
 from tests.e2e.campaign import manifests
-from tests.e2e.campaign.installation import PARTS
 from tests.e2e.campaign.record import Outage, condition
 from tests.e2e.kubernetes.resources import resource
 
-_WEIGHTS = {
-    "create_runs": 7,
-    "run_directly": 1,
-    "trigger": 1,
-    "approve": 1,
-    "release": 1,
-    "edit_limit": 2,
-    "edit_parameters": 3,
-    "delete_definition": 2,
-    "delete_run": 1,
-    "cancel": 2,
-    "retry": 4,
-    "suspend_job": 3,
-    "evict_pod": 2,
-    "delete_job": 1,
-    "disturb": 7,
-}
+_POD_WAIT_S = 8
+_BATCHES_OF_RUNS = 4
+"""Pods take most of a history's CPU time, so every history starts about as many runs."""
 
 
 def path_of(namespace, manifest):
@@ -69,7 +54,11 @@ class Events:
         await self._installation.start("runner")
         for definition in self._random.sample([*self._templates, self._hourly], 4):
             await self._apply(definition)
-        names = ["create_runs", *self._random.choices(list(_WEIGHTS), list(_WEIGHTS.values()), k=count - 1)]
+        weights = self._record.mix.weights
+        self._record.tell(f"use {self._record.mix}")
+        names = self._random.choices(list(weights), list(weights.values()), k=count)
+        for position in (0, *self._random.sample(range(1, count), _BATCHES_OF_RUNS - 1)):
+            names[position] = "create_runs"
         async with asyncio.TaskGroup() as tasks:
             for name in names:
                 tasks.create_task(getattr(self, f"_{name}")(Random(self._random.random())))
@@ -125,9 +114,13 @@ class Events:
         except errors.AnvilError as error:
             self._record.tell(f"  {description}: {error}")
 
-    def _running_pod(self, random):
-        pods = [pod for pod in self._record.pods if pod.ended_at == math.inf]
-        return random.choice(pods) if pods else None
+    async def _running_pod(self, random):
+        """Return a pod that is running, or None if none starts soon."""
+        for _ in range(_POD_WAIT_S * 4):
+            if pods := [pod for pod in self._record.pods if pod.ended_at == math.inf]:
+                return random.choice(pods)
+            await asyncio.sleep(0.25)
+        return None
 
     async def _create_runs(self, random):
         template = random.choice([*self._templates, *self._templates[1:]])
@@ -209,7 +202,7 @@ class Events:
             await self._api.delete(path(self._namespace, "flowruns", name))
 
     async def _cancel(self, random):
-        if (pod := self._running_pod(random)) is None:
+        if (pod := await self._running_pod(random)) is None:
             return
         admin = self._installation.admin
         way = random.choice(["flow", "job", "removal"])
@@ -243,7 +236,7 @@ class Events:
 
     async def _suspend_job(self, random):
         """Suspend a Job and resume it, as Kueue does after a preemption."""
-        if (pod := self._running_pod(random)) is None:
+        if (pod := await self._running_pod(random)) is None:
             return
         job_path = path(self._namespace, "jobs", pod.kubernetes_job)
         self._record.tell(f"suspend Job {pod.kubernetes_job}")
@@ -253,13 +246,13 @@ class Events:
         await self._api.patch(job_path, {"spec": {"suspend": False}})
 
     async def _evict_pod(self, random):
-        if pod := self._running_pod(random):
+        if pod := await self._running_pod(random):
             self._record.tell(f"evict pod {pod.name}")
             eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name}}
             await self._api.create(path(self._namespace, "pods", f"{pod.name}/eviction"), eviction)
 
     async def _delete_job(self, random):
-        if pod := self._running_pod(random):
+        if pod := await self._running_pod(random):
             self._record.act("delete", pod.kubernetes_job)
             self._record.tell(f"delete Job {pod.kubernetes_job}")
             await self._api.delete(path(self._namespace, "jobs", pod.kubernetes_job))
@@ -267,7 +260,7 @@ class Events:
     async def _disturb(self, random):
         """Kill, stop or freeze one of the processes for a few seconds."""
         record, installation = self._record, self._installation
-        part = random.choice([*PARTS, "broker"])
+        part = random.choice(record.mix.victims)
         number = random.choice([signal.SIGKILL, signal.SIGTERM, signal.SIGSTOP, signal.SIGSTOP])
         seconds = random.choice([1, 4, 7, 10])
         if record.was_down(part, time.monotonic(), math.inf):

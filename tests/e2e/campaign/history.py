@@ -16,8 +16,9 @@ from tests.e2e.campaign import allowed, checks, manifests
 from tests.e2e.campaign.events import Events, path_of
 from tests.e2e.campaign.installation import Installation, until
 from tests.e2e.campaign.record import Record, condition
+from tests.e2e.campaign.upgrades import UpgradeHistory
 
-EVENTS = 30
+EVENTS = 20
 IDLE_TIMEOUT_S = 90
 """A history fails to converge if something is still wrong after nothing has changed for this long."""
 _MAX_SETTLING_S = 900
@@ -39,14 +40,22 @@ class Outcome(NamedTuple):
 
 
 def run(directory, seeds, parallel, on_outcome, *, idle_timeout_s=IDLE_TIMEOUT_S):
-    """Run a history for each seed, and pass each outcome to a function."""
+    """Run a history for each seed, and pass each outcome to a function. Every tenth history is about upgrades."""
 
     async def run_all(plane):
         turns = asyncio.Semaphore(parallel)
 
         async def run_one(seed):
             async with turns:
-                on_outcome(await _History(plane, api, seed, idle_timeout_s).run())
+                if seed % 10 == 9:
+                    history = UpgradeHistory(plane, api, seed)
+                else:
+                    history = _History(plane, api, seed, idle_timeout_s)
+                try:
+                    problems = await history.run()
+                except ExceptionGroup:
+                    problems = [f"error: {traceback.format_exc()}"]
+                on_outcome(Outcome(seed, problems, history.story, history.pod_count))
 
         async with connect(plane, connections=0) as api, _reference(plane, api):
             await asyncio.gather(*map(run_one, seeds))
@@ -69,7 +78,6 @@ async def _reference(plane, api):
 class _History:
     def __init__(self, plane, api, seed, idle_timeout_s):
         self._api = api
-        self._seed = seed
         self._idle_timeout_s = idle_timeout_s
         self._namespace = f"history-{seed}"
         self._record = Record(plane, api, self._namespace, seed)
@@ -79,17 +87,23 @@ class _History:
         self._events = Events(api, self._installation, self._record, seed)
         self._clean = {}
 
+    @property
+    def story(self):
+        return self._record.story
+
+    @property
+    def pod_count(self):
+        return len(self._record.pods)
+
     async def run(self):
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                observer = tasks.create_task(self._record.observe())
-                async with self._installation.running():
-                    await self._events.play(EVENTS)
-                    problems = await self._finish()
-                observer.cancel()
-        except ExceptionGroup:
-            problems = [f"error: {traceback.format_exc()}"]
-        return Outcome(self._seed, problems, self._record.story, len(self._record.pods))
+        """Return the violations."""
+        async with asyncio.TaskGroup() as tasks:
+            observer = tasks.create_task(self._record.observe())
+            async with self._installation.running():
+                await self._events.play(EVENTS)
+                problems = await self._finish()
+            observer.cancel()
+        return problems
 
     async def _finish(self):
         record, events = self._record, self._events
@@ -99,7 +113,7 @@ class _History:
         if not problems:
             # A slot that was never freed shows only when another run needs it.
             record.act("idle", "")
-            for name, template in record.live["flowtemplates"].items():
+            for name, template in list(record.live["flowtemplates"].items()):
                 if events.definitions[name].slot and allowed.is_ready(template):
                     await events.create_run(events.definitions[name])
             problems, snapshot = await self._settle()

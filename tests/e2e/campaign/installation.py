@@ -18,12 +18,12 @@ from tests.support.broker_process import BrokerProcess, free_ports
 from tools.cluster import chart
 
 PARTS = ("broker", "operator", "runner")
-_START_S = 240
+MAX_CONCURRENT_UPGRADES = 2
 
 
-async def until(condition, description):
+async def until(condition, description, seconds=240):
     """Return the first true result of an async function. The time limit only detects a hang."""
-    for _ in range(_START_S * 2):
+    for _ in range(seconds * 2):
         if result := await condition():
             return result
         await asyncio.sleep(0.5)
@@ -33,14 +33,19 @@ async def until(condition, description):
 class Installation:
     """The processes of a namespace. Their logs are in `directory`.
 
+    The operator also watches the `neighbours`, for whose Brokers the same broker process responds.
+
     Attributes:
         admin: A client of the broker's public API.
+        broker_image: The default image of the next operator that starts.
     """
 
-    def __init__(self, plane, api, namespace, *, receiver_url=None, has_finalizers=True):
+    def __init__(self, plane, api, namespace, *, neighbours=(), receiver_url=None, has_finalizers=True):
         self.namespace = namespace
+        self.broker_image = "campaign.local/broker:1"
         self.directory = plane.directory / namespace
         self.directory.mkdir()
+        self._namespaces = [namespace, *neighbours]
         self._plane = plane
         self._api = api
         self._receiver_url = receiver_url
@@ -52,8 +57,9 @@ class Installation:
     @contextlib.asynccontextmanager
     async def running(self):
         """Create the namespace, and start its broker and its operator."""
-        await self._api.create(path("", "namespaces"), {"metadata": {"name": self.namespace}})
-        await self._api.create(path(self.namespace, "brokers"), resources.broker())
+        for namespace in self._namespaces:
+            await self._api.create(path("", "namespaces"), {"metadata": {"name": namespace}})
+            await self._api.create(path(namespace, "brokers"), resources.broker())
         transport = create_transport(Settings(address=self._broker.url))
         self.admin = Admin(transport, timeout_s=3)
         try:
@@ -122,22 +128,24 @@ class Installation:
         account = await self._write_account(chart.NAMESPACE, "anvilmq-operator")
         options = {
             "manager": f"{chart.NAMESPACE}/{chart.RELEASE}",
-            "watch-namespace": self.namespace,
             "service-account": account,
             "http-address": f"127.0.0.1:{self._ports['operator']}",
             "broker-address": self._broker.url,
-            "broker-image": "campaign.local/broker:1",
+            "broker-image": self.broker_image,
             "runner-image": "campaign.local/operator:1",
             "inline-handlers": 1,
             "resync-seconds": 16,
             "poll-seconds": 2,
             "notice-interval-seconds": 1,
             "notice-settle-seconds": 5,
+            "max-concurrent-upgrades": MAX_CONCURRENT_UPGRADES,
+            "upgrade-timeout-seconds": 6,
         }
         if self._receiver_url:
             (account / "url").write_text(self._receiver_url)
             options["notice-secret"] = account
         flags = [f"--{name}={value}" for name, value in options.items()]
+        flags += [f"--watch-namespace={namespace}" for namespace in self._namespaces]
         return await self._launch(launcher.operator, {}, flags, self._has_finalizers)
 
     async def _start_runner(self):

@@ -12,6 +12,7 @@ from aiohttp import web
 
 from bench.pod_scale.api import path
 from bench.pod_scale.node import JOB_NAME, Container, Node, Program, variables
+from tests.e2e.campaign import mix
 from tests.e2e.campaign.manifests import PERMANENT_EXIT_CODE
 from tests.support.broker_process import free_ports
 
@@ -87,6 +88,7 @@ class Record(Node):
         super().__init__(plane, namespace, namespace)
         (self._receiver_port,) = free_ports(1)
         self.receiver_url = f"http://127.0.0.1:{self._receiver_port}/"
+        self.mix = mix.choose(seed)
         self.is_calm = False
         self.pods = []
         self.outages = []
@@ -150,12 +152,13 @@ class Record(Node):
         position = environment["POSITION"]
         self._starts[position] += 1
         random = Random(f"{self._seed} {position} {self._starts[position]}")
-        seconds = random.choice([0.3, 0.3, 1, 2, 4, 7])
-        if environment["TIME_LIMIT"] != "none" and random.random() < 0.3:
+        seconds = random.choice(self.mix.pod_seconds)
+        if environment["TIME_LIMIT"] != "none" and random.random() < self.mix.hang_chance:
             seconds = 86_400
+        will_fail = random.random() < self.mix.failure_chance
         return Program(
             seconds,
-            exit_code=random.choice([0, 0, 0, 0, 1, PERMANENT_EXIT_CODE]),
+            exit_code=random.choice([1, PERMANENT_EXIT_CODE]) if will_fail else 0,
             stop_seconds=random.choice([0, 3, 6]),
             stop_exit_code=random.choice([0, 143, 143]),
         )
@@ -171,7 +174,7 @@ class Record(Node):
         ending = "has stopped" if container.exit_code is None else f"exits with {container.exit_code}"
         self.tell(f"  pod {name} {ending}")
         # An autoscaler removes a node soon after its last pod has finished.
-        if container.exit_code is not None and not self.is_calm and Random(name).random() < 0.4:
+        if container.exit_code is not None and not self.is_calm and Random(name).random() < self.mix.removal_chance:
             await asyncio.sleep(1.2)
             self.tell(f"  pod {name} is deleted with its node")
             await self._api.delete(path(self._namespace, "pods", name))

@@ -1,0 +1,158 @@
+"""A history in which one operator gives several namespaces a series of default images, some of which never start."""
+
+import asyncio
+import contextlib
+import signal
+import time
+from random import Random
+
+from bench.pod_scale.api import path
+from bench.pod_scale.node import Node
+from tests.e2e.campaign.installation import MAX_CONCURRENT_UPGRADES, Installation, until
+from tests.e2e.campaign.record import condition
+
+_TEAMS = 5
+_RELEASES = 4
+_PINNED_IMAGE = "campaign.local/broker:pinned"
+_POD = "anvilmq-0"
+
+
+def _is_broken(image):
+    return image.endswith("-broken")
+
+
+class _Team(Node):
+    """Plays the kubelet of one namespace, and records the images of its broker's pods."""
+
+    def __init__(self, plane, api, namespace, on_change):
+        super().__init__(plane, namespace, namespace)
+        self.namespace = namespace
+        self.broker_path = path(namespace, "brokers", "default")
+        self.images = []
+        self.is_serving = False
+        self._api = api
+        self._on_change = on_change
+
+    async def run_service(self, pod):
+        image = pod["spec"]["containers"][0]["image"]
+        self.images.append(image)
+        self.is_serving = False
+        self._on_change(f"  the broker of {self.namespace} starts with {image}")
+        await asyncio.sleep(Random(pod["metadata"]["uid"]).uniform(0.2, 2))
+        # Its successor has the same name.
+        live = await self._api.get(path(self.namespace, "pods", _POD))
+        if live and live["metadata"]["uid"] == pod["metadata"]["uid"] and not _is_broken(image):
+            self.is_serving = True
+            self._on_change(f"  the broker of {self.namespace} is ready")
+            await super().run_service(pod)
+
+
+class UpgradeHistory:
+    """Each release is installed while users edit some Brokers and the operator is killed.
+
+    The *witnesses* of a release are the Brokers that follow the default image, were serving, and are not edited.
+    """
+
+    def __init__(self, plane, api, seed):
+        self.story = []
+        self._api = api
+        self._random = Random(seed)
+        self._began_at = time.monotonic()
+        names = [f"history-{seed}-{number}" for number in range(_TEAMS)]
+        self._teams = [_Team(plane, api, name, self._check_outages) for name in names]
+        self._installation = Installation(plane, api, names[0], neighbours=names[1:])
+        self._specs = {team: {"image": None, "suspend": False} for team in self._teams}
+        self._witnesses = []
+        self._image = self._installation.broker_image
+        self._problems = []
+
+    @property
+    def pod_count(self):
+        return sum(len(team.images) for team in self._teams)
+
+    async def run(self):
+        """Return the violations."""
+        async with asyncio.TaskGroup() as tasks:
+            nodes = [tasks.create_task(team.serve(self._api)) for team in self._teams]
+            async with self._installation.running():
+                await self._settle(self._teams)
+                for number in range(2, 2 + _RELEASES):
+                    suffix = self._random.choice(["", "-broken"])
+                    await self._release(f"campaign.local/broker:{number}{suffix}")
+                await self._release("campaign.local/broker:last")
+                self._problems += self._installation.crashes()
+            for node in nodes:
+                node.cancel()
+        return self._problems
+
+    def _tell(self, line):
+        self.story.append(f"{time.monotonic() - self._began_at:6.1f}  {line}")
+
+    async def _release(self, image):
+        edited = self._random.sample(self._teams, self._random.randint(0, 2))
+        following = [team for team in self._teams if not any(self._specs[team].values())]
+        self._witnesses = [team for team in following if team.is_serving and team not in edited]
+        pod_counts = {team: len(team.images) for team in self._witnesses}
+        self._image = self._installation.broker_image = image
+        await self._restart_operator(signal.SIGTERM)
+        for team in edited:
+            await asyncio.sleep(self._random.uniform(0, 2))
+            await self._edit(team)
+        if self._random.random() < 0.5:
+            await asyncio.sleep(self._random.uniform(0, 3))
+            await self._restart_operator(signal.SIGKILL)
+        await self._settle(self._witnesses if _is_broken(image) else self._teams)
+        for team, count in pod_counts.items():
+            if team.images[count:] not in ([], [image]):
+                self._problems.append(f"restarts: for {image}, {team.namespace} started {team.images[count:]}")
+
+    async def _restart_operator(self, number):
+        self._tell(f"send {number.name} to the operator, and start it with {self._image}")
+        await self._installation.stop("operator", number)
+        await self._installation.start("operator")
+
+    async def _edit(self, team):
+        """Pin or suspend a Broker, or undo that."""
+        spec = {"image": None, "suspend": False}
+        if not any(self._specs[team].values()):
+            spec |= self._random.choice([{"image": _PINNED_IMAGE}, {"suspend": True}])
+        self._specs[team] = spec
+        self._tell(f"set {spec} in {team.namespace}")
+        await self._api.patch(team.broker_path, {"spec": spec})
+
+    def _check_outages(self, line):
+        self._tell(line)
+        is_proven = any(team.is_serving and team.images[-1] == self._image for team in self._teams)
+        was_proven = not _is_broken(self._image) and any(self._image in team.images[:-1] for team in self._teams)
+        limit = MAX_CONCURRENT_UPGRADES if is_proven or was_proven else 1
+        stopped = [team.namespace for team in self._witnesses if not team.is_serving]
+        if len(stopped) > limit:
+            self._problems.append(f"pace: {self._image} has stopped {stopped} at once, but {limit} may be stopped")
+
+    async def _settle(self, teams):
+        differences = []
+
+        async def has_settled():
+            differences[:] = [text for team in teams if (text := await self._difference(team))]
+            return not differences
+
+        with contextlib.suppress(AssertionError):
+            await until(has_settled, "the upgrade has ended", seconds=90)
+        self._problems += differences
+
+    async def _difference(self, team):
+        """Describe how a Broker differs from its state at the end of a release, if it does."""
+        spec = self._specs[team]
+        if spec["suspend"]:
+            return None
+        broker = await self._api.get(team.broker_path)
+        progress = condition(broker, "UpToDate")
+        is_ready = condition(broker, "Ready").get("status") == "True"
+        image = team.images[-1] if team.images else None
+        if not _is_broken(self._image):
+            is_settled = is_ready and progress.get("status") == "True" and image == (spec["image"] or self._image)
+        elif image == self._image:
+            is_settled = not is_ready and progress.get("reason") == "UpgradeFailed"
+        else:
+            is_settled = is_ready and progress.get("reason") == "UpgradeStopped" and self._image in progress["message"]
+        return None if is_settled else f"convergence: {team.namespace} has {image}, ready: {is_ready}, and {progress}"
