@@ -23,6 +23,7 @@ _OURS: Final = "/apis/anvilmq.io/v1alpha1"
 _PREFIXES: Final = {
     "jobs": "/apis/batch/v1",
     "deployments": "/apis/apps/v1",
+    "statefulsets": "/apis/apps/v1",
     "brokers": _OURS,
     "flowruns": _OURS,
     "flowtemplates": _OURS,

@@ -11,6 +11,10 @@ def overlap(record, earlier, later):
     # pods.md, "Pod failures": Kubernetes itself starts a second pod if a Job is resumed before the runner stops it.
     if earlier.kubernetes_job == later.kubernetes_job and not record.has_action("delete", earlier.kubernetes_job):
         return True
+    # schedule-jobs.md: a run that a user triggers starts whatever the concurrency policy is.
+    subjects = (earlier.run, later.run, later.scheduler)
+    if earlier.run != later.run and any(record.has_action("trigger", subject) for subject in subjects):
+        return True
     # runner/DESIGN.md: a runner that freezes for longer than its lease can create a Job that was already on its way.
     is_simultaneous = later.started_at - earlier.started_at < _REACTION_S
     return is_simultaneous and record.was_down("runner", earlier.started_at - _REACTION_S, earlier.started_at)

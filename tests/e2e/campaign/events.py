@@ -107,12 +107,13 @@ class Events:
         await self._api.apply(path_of(self._namespace, manifest), manifest)
 
     async def _call(self, description, call):
-        """Make a call that the broker may reject, or that may get no response."""
+        """Make a call that the broker may reject, or that may get no response. Return the response or None."""
         self._record.tell(description)
         try:
-            await call
+            return await call
         except errors.AnvilError as error:
             self._record.tell(f"  {description}: {error}")
+            return None
 
     async def _running_pod(self, random):
         """Return a pod that is running, or None if none starts soon."""
@@ -137,8 +138,11 @@ class Events:
     async def _trigger(self, random):
         name = random.choice([self._hourly, self._ticker]).name
         request = schedulers.TriggerSchedulerRequest(name=name)
-        self._record.act("trigger", name)
-        await self._call(f"trigger {name}", self._installation.admin.trigger_scheduler(request))
+        response = await self._call(f"trigger {name}", self._installation.admin.trigger_scheduler(request))
+        if response is None:
+            self._record.act("trigger", name)  # Any of the scheduler's runs could be this one.
+        else:
+            self._record.act("trigger", response.job_id or response.flow_id)
 
     async def _approve(self, _random):
         self._record.tell("approve the waiting runs")

@@ -33,6 +33,10 @@ class _Team(Node):
         self._api = api
         self._on_change = on_change
 
+    async def generation(self):
+        # Pods cannot be counted instead. Kubernetes can recreate one at its old revision before it updates it.
+        return (await self._api.get(path(self.namespace, "statefulsets", "anvilmq")))["metadata"]["generation"]
+
     async def run_service(self, pod):
         image = pod["spec"]["containers"][0]["image"]
         self.images.append(image)
@@ -92,7 +96,7 @@ class UpgradeHistory:
         edited = self._random.sample(self._teams, self._random.randint(0, 2))
         following = [team for team in self._teams if not any(self._specs[team].values())]
         self._witnesses = [team for team in following if team.is_serving and team not in edited]
-        pod_counts = {team: len(team.images) for team in self._witnesses}
+        generations = {team: await team.generation() for team in self._witnesses}
         self._image = self._installation.broker_image = image
         await self._restart_operator(signal.SIGTERM)
         for team in edited:
@@ -102,9 +106,10 @@ class UpgradeHistory:
             await asyncio.sleep(self._random.uniform(0, 3))
             await self._restart_operator(signal.SIGKILL)
         await self._settle(self._witnesses if _is_broken(image) else self._teams)
-        for team, count in pod_counts.items():
-            if team.images[count:] not in ([], [image]):
-                self._problems.append(f"restarts: for {image}, {team.namespace} started {team.images[count:]}")
+        for team, before in generations.items():
+            changes = await team.generation() - before
+            if changes != team.images.count(image):
+                self._problems.append(f"restarts: for {image}, {team.namespace}'s StatefulSet changed {changes} times")
 
     async def _restart_operator(self, number):
         self._tell(f"send {number.name} to the operator, and start it with {self._image}")
