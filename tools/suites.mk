@@ -3,7 +3,7 @@
 ##@ suites: Suites that `make e2e` and CI run
 
 # CI runs the first list alone, and the others at the same time. e2e-local installs the container engine with APT.
-E2E_ALONE := e2e-celery e2e-failover e2e-local
+E2E_ALONE := e2e-celery e2e-failover e2e-campaign e2e-local
 E2E_HOST := workflows e2e-lowest e2e-extras e2e-behaviour e2e-node e2e-go e2e-dashboard e2e-disk e2e-postgres e2e-s3 e2e-monitoring e2e-data
 E2E_CONTAINERS := e2e-images e2e-cluster
 
@@ -80,6 +80,9 @@ e2e-monitoring: $(STAMP) ## Test the alerts and the Grafana queries on Prometheu
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.prometheus
 	@$(BIN)/pytest tests/e2e/monitoring $(ARGS)
 
+e2e-campaign: ## Run three random histories of the operator and the runner on a control plane (installed with micromamba)
+	@$(MAKE) cluster-campaign ARGS="--first 9 --seeds 3 $(ARGS)"
+
 e2e-images: $(STAMP) ## Build, run and push the images (needs a container engine, as e2e-cluster does)
 	@$(BIN)/pytest tests/e2e/images $(ARGS)
 
@@ -117,7 +120,7 @@ simulation: $(STAMP) ## Simulate 5,000 histories that mix every feature, 50 of t
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.simulation $(ARGS)
 
-cluster-campaign: $(STAMP) ## Run 60 random histories of the operator and the runner on a control plane (installed with micromamba)
+cluster-campaign: $(STAMP) ## Run 60 random histories of the operator and the runner (e2e-campaign runs 3)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.e2e.campaign $(ARGS)
 
 soak: $(STAMP) ## Check exact delivery and resource use for 20 minutes

@@ -56,6 +56,7 @@ def requirements():
             postgres,
         ],
         "e2e-s3": [from_conda("weed")],
+        "e2e-campaign": [("micromamba", has_conda)],
         "e2e-monitoring": [unpacked_from_debian("prometheus"), from_conda("helm")],
         "e2e-images": [engine, unpacked_from_debian("docker-registry")],
         "e2e-local": [engine],

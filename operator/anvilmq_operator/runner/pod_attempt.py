@@ -235,8 +235,8 @@ class PodAttempt:
         if (owner := self._handler.owner) is None:
             return True
         if (live := await self._cluster.live_owner(owner, self._waiter.since)) is None:
-            message = f"{owner.kind} {owner.name} was deleted or recreated; check that the operator is running"
-            self._notes.block("OwnerMissing", message)
+            remedy = "check that it is Ready and that the operator is running"
+            self._notes.block("OwnerMissing", f"{owner.kind} {owner.name} was deleted or recreated; {remedy}")
             return False
         self._handler = replace(self._handler, owner=live)
         return True

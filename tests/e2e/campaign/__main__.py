@@ -14,7 +14,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--first", type=int, default=0, help="First seed.")
     parser.add_argument("--seeds", type=int, default=60, help="Number of seeds.")
-    parser.add_argument("--parallel", type=int, default=6, help="Number of histories that run at a time.")
+    parser.add_argument("--parallel", type=int, default=5, help="Number of histories that run at a time.")
     parser.add_argument(
         "--idle-timeout",
         type=float,

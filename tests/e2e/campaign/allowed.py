@@ -1,5 +1,7 @@
 """The documented exceptions to the properties in `checks`. Each function names the rules that allow its cases."""
 
+import math
+
 from tests.e2e.campaign.record import condition
 
 _REJECTIONS = ("InvalidSpec", "TemplateNotReady")
@@ -70,6 +72,19 @@ def waiting_run(record, run):
     template = record.live["flowtemplates"].get(run["spec"]["templateRef"]["name"])
     is_waiting = condition(run, "Succeeded").get("reason") == "TemplateNotReady"
     return is_waiting and not (template and is_ready(template))
+
+
+def endless_retry(definitions, applied, pod):
+    """Return whether a retry of a pod's run could wait forever. The campaign does not make such a retry."""
+    # pods.md, "Pod failures": a retried job waits until its resource exists again.
+    outermost = definitions[pod.position.partition("/")[0]]
+    needed = [outermost, getattr(outermost, "nested", None)]
+    return any(definition.name not in applied for definition in filter(None, needed))
+
+
+def longer_history(record):
+    # pods.md: after a crash of the runner, podHistory can keep an extra Job until the next run with that outcome.
+    return record.was_down("runner", 0, math.inf)
 
 
 def other_conditions(record, definition):

@@ -253,7 +253,7 @@ def _leftovers(record, snapshot):
         else:
             yield f"leftover: Job {job['metadata']['name']}"
     for (handler, outcome), count in kept.items():
-        if count > _HISTORY_LIMITS[outcome]:
+        if count > _HISTORY_LIMITS[outcome] and not allowed.longer_history(record):
             yield f"leftover: {count} Jobs of {handler} that {outcome}"
     for claim in snapshot.claims:
         if claim["metadata"]["name"].startswith("anvilmq-workspace"):

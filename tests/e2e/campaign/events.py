@@ -14,7 +14,7 @@ from anvilmq_proto.v1 import flow_template_service_pb2 as templates
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1 import scheduler_service_pb2 as schedulers
 from bench.pod_scale.api import path
-from tests.e2e.campaign import manifests
+from tests.e2e.campaign import allowed, manifests
 from tests.e2e.campaign.record import Outage, condition
 from tests.e2e.kubernetes.resources import resource
 
@@ -228,6 +228,8 @@ class Events:
         way = random.choice(["job", "flow", "done"])
         # People repeat a command when they are not sure that it worked.
         for _ in range(random.choice([1, 1, 2])):
+            if allowed.endless_retry(self.definitions, self.applied, pod):
+                return
             self._record.act("retry", pod.run)
             if way == "job" or pod.run == pod.job_id:
                 await self._call(f"retry job {pod.job_id}", admin.retry_job(jobs.RetryJobRequest(job_id=pod.job_id)))

@@ -188,6 +188,7 @@ def _job(random):
         "maxAttempts": random.choice([1, 1, 2]),
         "backoff": {"type": "Fixed", "delaySeconds": 1},
         "leaseSeconds": random.choice([2, 5]),
+        "startTimeoutSeconds": 30,
         "permanentExitCodes": [PERMANENT_EXIT_CODE],
     }
     time_limit = random.choice([None, None, "activeDeadlineSeconds", "attemptTimeoutSeconds"])
