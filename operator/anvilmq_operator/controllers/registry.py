@@ -299,11 +299,17 @@ class Registry:
     def find_applying_nested(self, namespace: str, template: str) -> str:
         """Return the name of a template that this one nests and that is being applied, or an empty string."""
         _, *nested_names = self.inner_templates(namespace, template)
-        for name in nested_names:
-            nested = self.templates.get((namespace, name))
-            if nested is not None and nested.is_being_applied:
-                return name
-        return ""
+        return next((name for name in nested_names if self.is_being_applied(namespace, name)), "")
+
+    def is_being_applied(self, namespace: str, template: str) -> bool:
+        """Return whether a template's spec is about to be accepted or rejected, without any action by its user."""
+        own, *nested = (self.templates.get((namespace, name)) for name in self.inner_templates(namespace, template))
+        if own is None:
+            return False
+        if own.awaits_nested:
+            # It is sent again as soon as those have been applied.
+            return all(one is not None and (one.hash or one.is_undecided) for one in nested)
+        return own.is_undecided
 
     def lacks_inner_template(self, key: model.Key) -> bool:
         """Return whether this is a FlowTemplate that nests, at any depth, a template that does not exist."""

@@ -192,7 +192,7 @@ class RunLine:
         if template is None:
             return False
         is_applied = bool(template.hash)
-        if not (is_applied or template.is_being_applied):
+        if not (is_applied or self._registry.is_being_applied(pending.key.namespace, pending.template)):
             return False
         return not pending.version or pending.version == template.version
 

@@ -234,6 +234,9 @@ class Upgrades:
         if state.is_stopped != before.is_stopped:
             # Every waiting Broker shows in its UpToDate condition whether the upgrade has stopped.
             affected |= {name for name, one in self._followed.items() if upgrade.is_waiting(one.member, self._policy)}
+        if before.is_proof_awaited and not state.is_proof_awaited:
+            # Their turns can succeed now.
+            affected |= {name for name, one in self._followed.items() if one.member.has_new_volume}
         for namespace in affected:
             self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
         return state

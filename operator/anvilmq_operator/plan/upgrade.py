@@ -192,6 +192,8 @@ def condition(member: Member, image: str, state: Progress, policy: Policy, *, is
     phase = _phase(member, policy)
     if phase is Phase.FAILED:
         message = f"the broker did not become ready with {policy.image} during its turn"
+        if member.has_new_volume:
+            message = f"the broker has not shown that {policy.image} can open its data, because its volume was replaced"
         if not state.is_proven and policy.limit != 0:
             message += ", so no other broker is upgraded"
         return _outdated(Reason.UPGRADE_FAILED, message)

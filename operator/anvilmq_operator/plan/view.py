@@ -55,11 +55,13 @@ class TemplateView(msgspec.Struct, frozen=True):
     needs_newer_broker: bool = False
     slots: tuple[str, str] | None = None
     """Identifies the slots that its runs compete for, if it has a concurrency limit."""
+    awaits_nested: bool = False
+    """Whether the broker lacked a template that it nests when it was last sent."""
     applying_nested: str = ""
     """The name of a template that it nests, at any depth, and that is being applied."""
 
     @property
-    def is_being_applied(self) -> bool:
+    def is_undecided(self) -> bool:
         """Whether its spec has yet to be accepted or rejected, which happens as soon as the broker is available."""
         return self.exists and not (self.hash or self.is_stuck or self.needs_newer_broker)
 
@@ -113,6 +115,7 @@ def template_view(template: model.Resource) -> TemplateView:
         is_early_hook=is_early_hook(template),
         needs_newer_broker=is_current and ready["reason"] in NEEDS_NEWER_BROKER,
         slots=_slots(template),
+        awaits_nested=is_current and ready["reason"] == Reason.TEMPLATE_NOT_READY and not template.is_paused,
     )
 
 

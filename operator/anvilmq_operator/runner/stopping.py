@@ -159,4 +159,5 @@ def _orphan_remedy(pod: Live) -> str:
     if metadata.get("ownerReferences") or pods.is_deleting(pod):
         return ""
     # The runner stops a pod through its Job, and has no permission to delete pods.
-    return f"; it has no Job, so the runner cannot stop it; to stop it, run: kubectl delete pod {metadata['name']}"
+    command = f"kubectl delete pod {metadata['name']} -n {metadata['namespace']}"
+    return f"; it has no Job, so the runner cannot stop it; to stop it, run: {command}"

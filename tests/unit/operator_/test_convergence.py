@@ -195,6 +195,17 @@ async def test_run_waits_until_the_edit_of_a_nested_template_is_decided(harness,
     assert [step.job.node_key for step in inner.children] == [expected]
 
 
+async def test_template_that_lacked_a_nested_one_is_being_applied_once_that_exists(harness):
+    await define_inner(harness)
+    await define(harness, "deploy", {"name": "call", "template": {"name": "inner"}})
+    await define(harness, "inner", MISSING)
+    assert harness.ctx.registry.find_applying_nested("shop", "deploy") == ""
+    edit_without_reconciling(harness, "missing", WORK)
+    assert harness.ctx.registry.find_applying_nested("shop", "deploy") == "inner"
+    await harness.converge(TEMPLATE, "missing")
+    assert harness.ctx.registry.find_applying_nested("shop", "deploy") == ""
+
+
 async def test_template_that_is_deleted_during_an_outage_frees_its_slot_after_a_restart(harness, admin):
     approve = {"name": "approve", "signal": {}}
     await define(harness, "deploy", approve, POD | {"dependsOn": ["approve"]}, concurrency=DATABASE)

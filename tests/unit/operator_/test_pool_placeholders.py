@@ -13,5 +13,5 @@ async def test_scheduler_and_template_with_one_name_get_different_placeholders(m
         {"name": "etl", "queues": ["jobs"], "owner": {"kind": "JobScheduler", "name": "etl"}},
         {"name": "etl/load", "queues": ["steps"], "owner": {"kind": "FlowTemplate", "name": "etl"}},
     ]
-    placeholders = await pools._cancel_removed("shop", before, [], has_access=True)
+    placeholders = await pools._cancel_removed("shop", before, [], has_kube_access=True)
     assert [item["name"] for item in placeholders] == ["etl/.removed-jobscheduler", "etl/.removed-flowtemplate"]

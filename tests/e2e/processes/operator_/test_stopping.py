@@ -161,7 +161,7 @@ async def test_wait_for_a_pod_that_has_lost_its_job_names_the_remedy(pipelines, 
     async with pipelines.runner():
         message = await rig.until_blocked(await active_step(pipelines, run, "restore"), "PodTerminating")
     assert message.endswith(
-        f"the runner cannot stop it; to stop it, run: kubectl delete pod {first['metadata']['name']}-pod"
+        f"the runner cannot stop it; to stop it, run: kubectl delete pod {first['metadata']['name']}-pod -n shop"
     )
 
 

@@ -88,9 +88,9 @@ async def test_broker_whose_volume_was_replaced_does_not_prove_the_image(fleet):
     await fleet.edit("alpha", image=NEW)
     await fleet.roll_out("alpha")
     assert (fleet.image("beta"), fleet.reason("beta")) == (OLD, "UpgradeStopped")
+    assert "its volume was replaced" in fleet.condition("alpha")["message"]
 
     await fleet.edit("beta", image=OLD)
-    await fleet.reconcile("alpha")
     assert fleet.reason("alpha") == "Pinned"
 
 
