@@ -54,5 +54,5 @@ def _parse_text(text: str) -> int:
     if not re.fullmatch(f"(?:{_PART})+", compact, re.ASCII) or re.search(r"[\d.] +[\d.]", text):
         raise ValueError(f'a duration must have a unit (ms, s, m, h, d, w), such as "1h30m", got {text!r}')
     total_ms = sum(float(number) * _UNITS_MS[unit] for number, unit in re.findall(_PART, compact))
-    # A number with hundreds of digits is infinite as a float, which cannot be rounded.
+    # A huge number becomes infinity, which `round` refuses. Cap it just above the limit, so that the caller rejects it.
     return sign * round(min(total_ms, _LONGEST_MS + 1))

@@ -330,6 +330,7 @@ def read_children(children: Iterable[pb.ChildValue], type_: Any, codec: _codec.C
 
 
 def _read_plan(plan: pb.PlanRetryResponse) -> list[PlannedStep]:
+    """Return the steps that the broker says a retry would run. Raises OutOfRange if its list is incomplete."""
     if plan.truncated:
         raise errors.OutOfRange(
             f"the retry resets more than {len(plan.steps):,} jobs, which is the most that a plan lists; "

@@ -316,7 +316,7 @@ class Handle(Generic[R]):
         request = job_service_pb2.RetryJobRequest(job_id=self.id, reset_attempts=reset_attempts, restart=restart)
         # Send this only once. A repeat would be rejected if the first request had restarted the job.
         response = await Admin(client.transport()).retry_job(request)
-        if response.later_steps:
+        if response.later_steps:  # These steps ran after the failure, and the retry does not undo them.
             _log.warning("retry_after_later_steps: job %s: %s", self.id, job_reasons.later_steps(response.later_steps))
         for warning in response.warnings:
             _log.warning("retry_warning: job %s: %s", self.id, warning)

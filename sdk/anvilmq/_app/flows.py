@@ -305,6 +305,7 @@ class FlowCalls(AppConnection):
         time_zone: str,
     ) -> Routine[FlowHandle[Any]]:
         """Run a template inside the enqueue middleware. The async and the blocking method both drive this generator."""
+        # The broker builds the jobs, so the middleware sees no job specs. It can add headers, and gets the root's ID.
         with enqueuing(self.middleware, "run_template", specs=()) as (call, _):
             headers = {**call.headers, **(headers or {})}
             root, existing = yield self.client.run(

@@ -111,7 +111,10 @@ async def run_template(
     at: date | None = None,
     time_zone: str = "",
 ) -> tuple[types_pb2.Job, bool]:
-    """Run a template. Return the root job and whether the flow already existed."""
+    """Run a template. Return the root job and whether the flow already existed.
+
+    `run_key` is an idempotency key. If it is None, a random one is sent, so that a resend cannot start a second flow.
+    """
     check_run_key(run_key)
     request = templates.RunFlowTemplateRequest(
         template=name,
@@ -121,8 +124,8 @@ async def run_template(
         run_time_ms=run_times.to_request_ms(at, time_zone),
         time_zone=time_zone,
     )
-    if needed := features.of_message(request):
-        await client.require(needed, FLOW_TIMEOUT_S)
+    if broker_features := features.of_message(request):
+        await client.require(broker_features, FLOW_TIMEOUT_S)
     response = await client.call(templates.RunFlowTemplateResponse, request, timeout_s=FLOW_TIMEOUT_S)
     # A generated key can match only a resent copy of this request, so the flow is still new to the caller.
     already_existed = response.existing and run_key is not None
@@ -261,18 +264,22 @@ async def retry(
 ) -> int:
     """Retry a flow's failed jobs and return their number.
 
-    The request is sent only once, because a repeat would report a different count.
+    `done` names the failed steps to record as completed instead, and `result` is the result to record, or `...` for
+    none. The request is sent only once, because a repeat would report a different count.
     """
     request = _retry_request(flow_id, done, result)
     request.reset_attempts = reset_attempts
     response = await Admin(client.transport()).retry_flow(request)
-    if response.later_steps:
+    if response.later_steps:  # These steps ran after the failure, and the retry does not undo them.
         _log.warning("retry_after_later_steps: flow %s: %s", flow_id, job_reasons.later_steps(response.later_steps))
     return response.retried_count
 
 
 async def plan_retry(client: Client, flow_id: str, done: str | Sequence[str], result: object) -> pb.PlanRetryResponse:
-    """Return what `retry` would do."""
+    """Ask the broker which jobs `retry` would reset, without changing the flow.
+
+    `done` names the failed steps to record as completed, and `result` is the result to record, or `...` for none.
+    """
     return await retry_plans.fetch(Admin(client.transport()), _retry_request(flow_id, done, result))
 
 

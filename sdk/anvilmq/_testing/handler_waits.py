@@ -63,7 +63,8 @@ def _depends_on_test(attempt: Attempt) -> bool:
     That is the case while it awaits the test's clock or broker, a long real sleep, or its own asyncio event or queue.
     """
     if attempt.replay is not None and attempt.replay.is_deciding:
-        return False  # The replay of a durable handler resumes it without help, after a limited real time.
+        # The SDK is briefly delaying part of a durable handler during its replay, and resumes it without the test.
+        return False
     if waits_for_clock(attempt):
         return True
     frames = _frames(attempt)
@@ -75,7 +76,8 @@ def _depends_on_test(attempt: Attempt) -> bool:
     if module == "asyncio.tasks" and innermost.f_code.co_name == "sleep":
         return bool(innermost.f_locals["delay"] > HANDLER_WAIT_S)
     if module in ("asyncio.locks", "asyncio.queues"):
-        # Network libraries use these primitives too, so only the handler's own module counts.
+        # Network libraries wait on these primitives during real I/O. The wait depends on the test only if it comes
+        # from the handler's own module, or from the test environment, which blocks a handler to simulate a crash.
         return calling_module in (getattr(attempt.definition.fn, "__module__", None), "anvilmq.testing")
     # A handler that is suspended inside the SDK is waiting for the test's broker.
     return bool(module.startswith("anvilmq."))

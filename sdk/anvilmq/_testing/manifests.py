@@ -31,19 +31,20 @@ class StubbedManifests(Listener):
     """
 
     def __init__(self, paths: Paths) -> None:
+        """Load the manifests, list all their steps and their pod and HTTP handlers, and check that the pods render."""
         listed = [paths] if isinstance(paths, str | os.PathLike) else paths
         self.runner_app = Anvil()
         self._bundle = bundle.load(map(Path, listed))
         self._handlers = steps.handlers(self._bundle)
         self._steps = steps.everything(self._bundle)
         self._stubs = Stubs()
-        self._mistakes: list[Exception] = []
+        self._test_mistakes: list[Exception] = []
         for defined in self._handlers.values():
             preflight.check_renders(defined)
         for job in self._bundle.jobs():
             if "queue" not in job:
-                # A job without a queue is a pod or a request, so a stub runs it. The test clock stops at each
-                # renewal of a lease, so a short lease would make a long stub slow.
+                # This job is a pod or an HTTP request, so a stub runs it, possibly for hours of simulated time.
+                # Simulating each renewal of its lease takes real time, so a long lease keeps the test fast.
                 job["leaseSeconds"] = 3_600
 
     async def apply(self, admin: Admin) -> None:
@@ -57,8 +58,9 @@ class StubbedManifests(Listener):
 
         The returned app is a copy of the tested one, in which stubs take the place of the handlers that they match.
         """
-        runner = Runner(self.runner_app, self._bundle, self._stubs, clock, self, is_isolated=True)
-        # A target is a queue and a job name. These steps have no pod or HTTP handler, so they need a worker.
+        runner = Runner(self.runner_app, self._bundle, self._stubs, clock, listener=self, is_test=True)
+        # A step's target is the queue and name of its job, or None if it has no job, as with an approval.
+        # A job that has no pod or HTTP handler is meant for a Python worker.
         worker_steps = [step for step in self._steps if step.target and step.target not in self._handlers]
         routing.define_handlers(self.runner_app, runner, routing.runner_jobs(self._handlers, worker_steps, app))
         return routing.with_stubs(app, runner, self._steps, self._stubs)
@@ -78,11 +80,11 @@ class StubbedManifests(Listener):
 
     def cannot_run(self, error: Exception) -> None:
         """Record a mistake in the test, such as a step without a stub, for `raise_mistake` to raise later."""
-        self._mistakes.append(error)
+        self._test_mistakes.append(error)
 
     def raise_mistake(self) -> None:
         """Raise the first error that `cannot_run` has recorded, if there is one, and forget the others."""
-        if self._mistakes:
-            first = self._mistakes[0]
-            self._mistakes.clear()
+        if self._test_mistakes:
+            first = self._test_mistakes[0]
+            self._test_mistakes.clear()
             raise first

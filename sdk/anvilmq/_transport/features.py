@@ -112,10 +112,11 @@ def of_message(message: Message) -> dict[str, str]:
 
     Each key describes a field for an error message, and its value is the name of the feature.
     """
+    # A template can also need a feature for a reference in its text, such as `$(params.database.host)`.
     needed = _of_parameter_fields(message) if isinstance(message, FlowTemplate) else {}
     for field, value in message.ListFields():
         feature = FEATURE_OF_FIELD.get(field.full_name)
-        # Turning a queue's setting off asks nothing of a broker that does not have it.
+        # A queue setting that is explicitly 0 or false needs no feature, because an older broker has it off anyway.
         if feature and (value or "QueueConfig" not in field.full_name):
             description = _DESCRIPTIONS.get(field.full_name) or _DESCRIPTIONS.get(field.name, field.name)
             needed[description] = feature

@@ -101,6 +101,12 @@ class Session:
         handler_limits: Mapping[int, Sequence[wire.HandlerLimits]] | None = None,
         jobs_left: Callable[[], int | None] = lambda: None,
     ) -> None:
+        """Create a session that is not connected yet.
+
+        Args:
+            handler_limits: The attempt limits that each pool's handlers declare to the broker, by pool ID.
+            jobs_left: Returns how many more jobs the worker may accept, or None if there is no limit.
+        """
         self._handler_limits = handler_limits or {}
         self._jobs_left = jobs_left
         self.reconnect = Reconnect(rng)
@@ -119,10 +125,10 @@ class Session:
         self._inbox: deque[Callable[[], None] | tuple[Attempt, AttemptResult]] = deque()
         self._flush_scheduled = False
         self._batching = False
-        self._urgent = False
+        self._has_urgent_outcome = False
         self.features = frozenset[str]()
         self._to_renew: list[Lease[Attempt]] = []
-        self._stopping: dict[str, Lease[Attempt]] = {}
+        self._timed_out_leases: dict[str, Lease[Attempt]] = {}
         """The leases of steps that have timed out, until the broker knows that their handlers have stopped."""
         self._postponed: set[Timer] = set()
         self._timer: Timer | None = None
@@ -139,11 +145,11 @@ class Session:
         self._inbox.append((attempt, ending))
         # Other jobs may be waiting for a member of a group or flow.
         if ending.error is not None or not ending.is_final or attempt.delivery.group_id or attempt.delivery.flow_id:
-            self._urgent = True
+            self._has_urgent_outcome = True
 
     def flush_outcomes(self) -> None:
         """Send the queued outcomes, or leave them until the broker has acknowledged the previous ones."""
-        if self._urgent or not self._batching:
+        if self._has_urgent_outcome or not self._batching:
             self.schedule_flush()
 
     def schedule_flush(self) -> None:
@@ -300,7 +306,8 @@ class Session:
                 handlers=self._handler_limits.get(slots.pool_id),
                 max_stalled=slots.max_stalled,
             )
-        for lease in (*self.leases.held(), *self._stopping.values()):
+        # Resume the timed-out leases too, because the broker is still waiting to hear that their handlers have ended.
+        for lease in (*self.leases.held(), *self._timed_out_leases.values()):
             frame.open.resume.add(job_id=lease.job_id, lease_token=lease.token)
         return frame
 
@@ -403,8 +410,8 @@ class Session:
             self._settle_later(pending, error.retry_after_ms / 1000)
             return
         if pending.settlement.timed_out:
-            # This is the expected answer to `_report_stopped`, because the broker ends the attempt as a timeout.
-            self._stopping.pop(pending.lease.token, None)
+            # This was only a report that a timed-out handler has ended. The broker acts on it, but always rejects it.
+            self._timed_out_leases.pop(pending.lease.token, None)
         elif error.reason == errors.LeaseLost.reason:
             self._record_lost(pending.lease)
             _log.warning(
@@ -439,7 +446,10 @@ class Session:
                 self._interrupt(lease, _cause(interrupt), interrupt.reason)
 
     def _interrupt(self, lease: Lease[Attempt], cause: Cause, text: str) -> None:
-        """Tell the listener to interrupt a handler. If the lease is gone, first discard its unsent reports."""
+        """Tell the listener to interrupt a handler.
+
+        If the cause has ended the lease, first discard the attempt's unsent reports and durable step results.
+        """
         if cause.lease_is_dead:
             self.leases.drop(lease.token)
             self._buffer.forget(lease.token)
@@ -447,8 +457,9 @@ class Session:
             if cause is Cause.LEASE_LOST:
                 self._record_lost(lease)
         if cause is Cause.ATTEMPT_TIMEOUT and lease.owner.delivery.flow_id and "stopped_handlers" in self.features:
-            # The step's run keeps its concurrency slot until `_report_stopped` says that the handler has ended.
-            self._stopping[lease.token] = lease
+            # A timed-out handler may still be running, so its flow still counts against the flow concurrency limit.
+            # Keep the lease for `_report_stopped`, which tells a broker with this feature when the handler has ended.
+            self._timed_out_leases[lease.token] = lease
         self._listener.on_interrupt(lease.owner, cause, text)
 
     def _record_lost(self, lease: Lease[Attempt]) -> None:
@@ -470,8 +481,11 @@ class Session:
         self.wake()
 
     def _drain_inbox(self) -> None:
-        """Run the callbacks in the inbox, and move the outcomes of its attempts to the send buffer."""
-        self._urgent = False
+        """Empty the inbox, through which other threads pass callbacks and (attempt, result) pairs to the I/O loop.
+
+        Each callback is run, and each result's settlement (its ack or nack) is added to the send buffer.
+        """
+        self._has_urgent_outcome = False
         inbox = self._inbox
         mark_settling = self.leases.settle  # Returns None if the lease is gone or is already settling.
         buffer_settlement = self._buffer.settle
@@ -484,13 +498,17 @@ class Session:
             settlement = ending.settlement
             if settlement is not None and (lease := mark_settling(attempt.token)) is not None:
                 buffer_settlement(PendingSettlement(lease, settlement, ending.size))
-            elif self._stopping and attempt.finished:
+            elif self._timed_out_leases and attempt.finished:
                 # There is no outcome to send, but the broker may be waiting for a timed-out handler to end.
                 self._report_stopped(attempt)
 
     def _report_stopped(self, attempt: Attempt) -> None:
-        """Tell the broker that a handler has ended after its timeout, so that its run can free its slot (rule 9.14)."""
-        lease = self._stopping.get(attempt.token)
+        """If this attempt had timed out, tell the broker once that its handler has now ended.
+
+        The broker waits for this before the flow stops counting against its concurrency limit (rule 9.14). The protocol
+        encodes the report as a release of the lease with `timed_out` set.
+        """
+        lease = self._timed_out_leases.get(attempt.token)
         if lease is None or lease.settling:
             return
         lease.settling = True

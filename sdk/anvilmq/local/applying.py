@@ -27,7 +27,8 @@ async def apply_definitions(admin: Admin, bundle: Bundle, only: Resource | None 
     for queue in bundle.of(QUEUE):
         with blamed_on(queue):
             await admin.apply_queue(definitions.queue(queue.name, queue.spec))
-    for template in _inner_first(bundle, templates, {}):
+    # Store each nested template before the templates that run it.
+    for template in _inner_first(bundle, templates, ordered={}):
         request = UpsertFlowTemplateRequest(template=definitions.template(template.name, template.spec))
         with blamed_on(template):
             await admin.upsert_flow_template(request)
@@ -85,6 +86,7 @@ def blamed_on(resource: Resource) -> Iterator[None]:
     except errors.CallError as error:
         problems = [f"{field}: {_without_field(field, text)}" for field, text in error.fields.items()]
         message = "; ".join(problems) if problems else error.message
+        # The request's parameters_json field is called spec.params in a manifest.
         message = message.replace("parameters_json: ", "spec.params: ", 1)
         document = {"kind": resource.kind, "spec": resource.spec}
         raise resource.error(field_paths.translate(message, document)) from None

@@ -117,7 +117,10 @@ def files_in(path: Path) -> Iterator[Path]:
 
 
 def _kind_remedy(document: Any) -> str:
-    """Say how to make a manifest of a document that has no kind, such as a bare spec that `apply` accepts."""
+    """Return advice for the error about a document that has no `kind`.
+
+    If its fields look like the spec of a template or a scheduler, the advice says how to wrap it in that resource.
+    """
     fields = document if isinstance(document, dict) else {}
     if "steps" in fields or "nodes" in fields:
         kind = FLOW_TEMPLATE
@@ -172,6 +175,7 @@ def _check_header(document: Mapping[str, Any], name: str) -> None:
     kind = document["kind"]
     is_core = kind in (SECRET, CONFIG_MAP)
     if not is_core and kind not in _OWN_KINDS:
+        # A Broker is valid too, but it is skipped before this check.
         raise ManifestError(f"kind: must be one of {', '.join(_OWN_KINDS)} or {resources.BROKER}")
     version = "v1" if is_core else resources.API_VERSION
     if document.get("apiVersion") != version:

@@ -34,7 +34,7 @@ class AppWorker(Worker):
     """Ignores process isolation and outboxes, which could not reach a broker in this process."""
 
     def _start_relays(self) -> None:
-        """Start no outbox relays."""
+        """Override the worker's start-up step, so that no jobs are forwarded from the app's database outboxes."""
 
     def _create_processes(self, count: int) -> None:
         return None

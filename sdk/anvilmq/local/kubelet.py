@@ -182,6 +182,7 @@ def _downward_value(source: Fields, pod: Fields, container: Fields) -> str:
 
 
 def _quoted(value: str) -> str:
+    """Escape and quote the value of a label or an annotation for a `key="value"` line of a downward API file."""
     escaped = value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n").replace("\t", "\\t")
     return f'"{escaped}"'
 
@@ -202,5 +203,6 @@ def _resource_value(reference: Fields, pod: Fields, container: Fields) -> str:
     if quantity is None:
         raise Unresolved(f"resourceFieldRef reads {bound}.{resource}, which is not set; set it, or stub the step")
     if "$(" in str(quantity):
-        return str(quantity)  # The template is being checked before its references have been replaced.
+        # This is a check before the run, so a reference such as `$(params.memory)` has no number to convert yet.
+        return str(quantity)
     return str(pod_checks.amount(quantity, reference.get("divisor") or 1))

@@ -58,38 +58,41 @@ class Unapplied(NamedTuple):
 def unapplied(pod: Mapping[str, Any]) -> Iterator[Unapplied]:
     """Yield the ignored and the refused fields of a valid pod template."""
     for field, value in pod.items():
-        yield from _walk(value, field, field)
+        yield from _walk(value, schema_path=field, path=field)
 
 
-def _walk(value: Any, kind: str, path: str) -> Iterator[Unapplied]:
+def _walk(value: Any, schema_path: str, path: str) -> Iterator[Unapplied]:
     """Yield the ignored and the refused fields at any depth inside a value.
 
     Args:
-        kind: The value's key in APPLIED and IGNORED, such as `spec.volumes[]`. Both tables list field names
-            separated by spaces.
+        schema_path: The value's location without indexes, such as `spec.volumes[]`. APPLIED and IGNORED map it to the
+            space-separated names of the fields that a local run supports and ignores there.
         path: The value's location for messages, such as `spec.volumes[cache]`.
     """
-    if kind in _CONTAINERS:
-        kind = "container"
+    if schema_path in _CONTAINERS:
+        schema_path = "container"  # Init containers and ordinary ones share their entries in the tables.
     if isinstance(value, list):
         for index, item in enumerate(value):
             if isinstance(item, dict):
-                yield from _walk(item, f"{kind}[]", f"{path}[{item.get('name', index)}]")
+                yield from _walk(item, f"{schema_path}[]", f"{path}[{item.get('name', index)}]")
     elif isinstance(value, dict):
         for field, item in value.items():
-            is_applied_whole = kind not in APPLIED
-            if is_applied_whole or field in APPLIED[kind].split():
-                yield from _walk(item, f"{kind}.{field}", f"{path}.{field}")
-            elif field in IGNORED.get(kind, "").split():
-                name = f"limits.{field}" if kind.endswith("limits") else field
+            supports_every_field = schema_path not in APPLIED
+            if supports_every_field or field in APPLIED[schema_path].split():
+                yield from _walk(item, f"{schema_path}.{field}", f"{path}.{field}")
+            elif field in IGNORED.get(schema_path, "").split():
+                name = f"limits.{field}" if schema_path.endswith("limits") else field
                 yield Unapplied(f"{path}.{field}", name, is_refused=False)
-            elif not _asks_for_nothing(kind, field, item):
+            elif not _is_harmless(schema_path, field, item):
                 yield Unapplied(f"{path}.{field}", field, is_refused=True)
 
 
-def _asks_for_nothing(kind: str, field: str, value: Any) -> bool:
-    """Return whether an unsupported field has a value that has no effect, such as `privileged: false`."""
-    if kind == "spec.volumes[]":
+def _is_harmless(schema_path: str, field: str, value: Any) -> bool:
+    """Return whether an unsupported field has a value that has no effect, such as `privileged: false`.
+
+    `schema_path` locates the object that has the field, such as `spec.volumes[]` for any volume.
+    """
+    if schema_path == "spec.volumes[]":
         return False  # Even an empty source, such as `nfs: {}`, selects a type of volume.
     if field == "hostUsers":
         return value is True  # Unlike the other flags, it is true by default.

@@ -28,9 +28,9 @@ class ContainerLog:
         self.last_line: bytes | None = None
         self._writer = writer
         self._prefix = prefix.encode()
-        # The last line can be the result, and the extra byte shows whether it is too long for one.
+        # The last line can be the job's result. Keep one byte more than a result may have, to detect an oversized one.
         self._splitter = output.LineSplitter(MAX_RESULT_BYTES + 1)
-        self._lengths: deque[int] = deque(maxlen=results.TAIL_LINES)
+        self._recent_line_lengths: deque[int] = deque(maxlen=results.TAIL_LINES)
         self._tail: deque[bytes] = deque(maxlen=_FALLBACK_LINES)
 
     def feed(self, chunk: bytes) -> None:
@@ -46,9 +46,10 @@ class ContainerLog:
     def longest_earlier(self) -> int:
         """The length of the longest recent line, excluding the last one.
 
-        A long line suggests that a container runtime could have split the last line, which may hold the result.
+        A container runtime splits long lines into chunks. If an earlier line is as long as a chunk, the last line may
+        be only the end of a longer one, and so cannot be trusted as the job's result.
         """
-        return max(list(self._lengths)[:-1], default=0)
+        return max(list(self._recent_line_lengths)[:-1], default=0)
 
     @property
     def tail(self) -> bytes:
@@ -60,7 +61,7 @@ class ContainerLog:
         if not lines:
             return
         self.last_line = lines[-1]
-        self._lengths.extend(map(len, lines))
+        self._recent_line_lengths.extend(map(len, lines))
         self._tail.extend(line[-_FALLBACK_BYTES:] for line in lines)
         self._writer.write(self._prefix + line[:MAX_LINE_BYTES] for line in lines)
 
@@ -105,6 +106,7 @@ class PodOutput:
         status = {"phase": "Failed" if has_failed else "Succeeded", "containerStatuses": self._statuses}
         pod = {**self.pod, "status": status}
         if has_failed:
+            # The last line that any container logged explains an exit that left no termination message.
             raise pod_status.failure([pod]).as_error(handler, self._writer.last_line)
         container = pod_status.main_containers(pod)[0]
         source = pod["metadata"]["labels"].get(RESULT_FROM)
@@ -116,6 +118,7 @@ class PodOutput:
             if log.last_line is None:
                 raise results.empty_log(pod["metadata"]["name"])
             line = log.last_line.removesuffix(b"\r")
+            # The length of the earlier lines shows whether a cluster's runtime could have split this one.
             return results.from_last_line(self.notes, pod, line, log.longest_earlier, source)
         except results.Unusable as error:
             return output.unavailable(self._job, str(error))

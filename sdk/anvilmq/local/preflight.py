@@ -40,7 +40,8 @@ def check_runs(defined: DefinedHandler, bundle: Bundle, host_volumes: Collection
         except kubelet.Unresolved as error:
             raise defined.resource.error(f"{defined.field}.http: {error}") from None
     if handler.pod is not None:
-        for problem in pod_problems(handler.pod, bundle, host_volumes):
+        problem = next(pod_problems(handler.pod, bundle, host_volumes), None)
+        if problem is not None:
             raise defined.resource.error(f"{defined.field}.pod.{problem}")
 
 
@@ -60,7 +61,7 @@ def pod_problems(pod: Fields, bundle: Bundle, host_volumes: Collection[str]) -> 
         if needs_directory and volume["name"] not in host_volumes:
             yield f"{path}: needs a directory on this machine; add --volume {volume['name']}=DIR, or stub the step"
         try:
-            if not _has_reference(volume):
+            if not _depends_on_run_time_values(volume):
                 kubelet.files(volume, pod, bundle)  # Only checks that the contents can be resolved.
         except kubelet.Unresolved as error:
             yield f"{path}: {error}"
@@ -77,7 +78,7 @@ def _container_problems(path: str, container: Fields, pod: Fields, bundle: Bundl
     for field in ("envFrom", "env"):
         for index, item in enumerate(container.get(field, ())):
             try:
-                if not _has_reference(item):
+                if not _depends_on_run_time_values(item):
                     # Resolve each entry alone, so that the problem can name it.
                     with_only_this_item = {**container, "envFrom": [], "env": [], field: [item]}
                     kubelet.variables(pod, with_only_this_item, bundle)
@@ -85,7 +86,7 @@ def _container_problems(path: str, container: Fields, pod: Fields, bundle: Bundl
                 yield f"{path}.{field}[{item.get('name', index)}]: {error}"
 
 
-def _has_reference(value: Fields) -> bool:
+def _depends_on_run_time_values(value: Fields) -> bool:
     """Return whether any string in a value has a `$(...)` reference, which cannot be checked before run time."""
     return any("$(" in text for _, text in strings.with_fields(value))
 

@@ -60,7 +60,10 @@ def runner_jobs(
 
 
 def check_shared_handlers(app: Anvil, steps: Sequence[Step], stubs: Stubs) -> None:
-    """Raise ValueError if only some of the jobs of one Python handler have a stub."""
+    """Raise ValueError if only some of the jobs of one Python handler have a stub.
+
+    Stubbing any of them replaces the handler for its whole queue and job name, so nothing could run the others.
+    """
     # `touches` means that at least one of a step's jobs can have a stub, and `covers` that all of them have one.
     stubbed_targets = {step.target for step in steps if step.target and stubs.touches(step)}
     for step in steps:
@@ -99,11 +102,15 @@ class _StubbedRegistry(Registry):
         return self._app.registry.get(queue, name)
 
     def find(self, queue: str, name: str) -> JobDef[Any, Any] | None:
-        """Return the app's own definition, unless the job is a step that is stubbed or that the app cannot handle."""
+        """Return the definition that runs the jobs with this queue and name, which is normally the app's own.
+
+        A step of the manifests gets a definition that runs its stub instead, if it is stubbed or the app has none.
+        """
         own = self._app.registry.find(queue, name)
         steps = [step for step in self._steps if step.target == (queue, name)]
         if not steps:
             return own
+        # A stub "touches" a step if it can match any of the step's jobs, even a single item of a loop.
         if own is not None and not any(self._stubs.touches(step) for step in steps):
             return own
         run_stub = _handler(self._runner, defined=None)

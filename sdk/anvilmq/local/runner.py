@@ -50,26 +50,32 @@ class Containers(Protocol):
     """Runs pods."""
 
     async def run(self, output: PodOutput, workspace: Workspace | None, timeout_s: int | None) -> None:
-        """Run `output.pod` until it has ended. Raises Unresolved, HandlerFailed, or TimeoutError after the timeout."""
+        """Run the pod manifest `output.pod` to its end, and record its containers' logs and exits in `output`.
+
+        Raises Unresolved if it cannot run locally, HandlerFailed if the attempt fails, or TimeoutError.
+        """
 
 
 class Listener:
-    """Receives what happens to the steps. The default methods do nothing."""
+    """Hooks that the runner calls, so that the CLI can print a run's progress and a test can collect its errors.
+
+    The default methods do nothing. A `step` argument is the step's path, such as `load.3.parse`.
+    """
 
     def started(self, job: Job) -> None:
-        """Handle the start of an attempt."""
+        """Called when the runner receives an attempt of a job, before its pod, HTTP request or stub runs."""
 
     def logged(self, step: str, line: str, level: str) -> None:
-        """Handle a line of a job's log."""
+        """Called with each line that a step writes to its job's log, and with a warning if its attempt is stopped."""
 
     def rendered(self, step: str, pod: Mapping[str, Any]) -> None:
-        """Handle a step's rendered pod manifest, just before the pod runs."""
+        """Called with a step's final pod manifest, just before the pod or its stub runs."""
 
     def failed(self, step: str, job: Job, error: HandlerFailed) -> None:
-        """Handle the failure of an attempt."""
+        """Called when an attempt fails, just before the runner raises `error`. The job may still be retried."""
 
     def cannot_run(self, error: Exception) -> None:
-        """Handle a mistake in the stubs or the input, which is not a failure of the step itself."""
+        """Called when the run's setup is wrong, as with a missing stub or Secret, or when a stub's assertion fails."""
 
 
 class _EchoingJob(Job):
@@ -78,6 +84,7 @@ class _EchoingJob(Job):
     __slots__ = ("_echo",)
 
     def __init__(self, job: Job, echo: Callable[[str, str], None]) -> None:
+        """Act on the same attempt as `job`, and call `echo` with the text and the level of each log line."""
         super().__init__(job._attempt)  # noqa: SLF001
         self._echo = echo
 
@@ -95,12 +102,12 @@ class _Attempt(NamedTuple):
 
 
 class Runner:
-    """Runs one attempt at a time for each call of `run`.
+    """Runs attempts of jobs as local pods, HTTP requests or stubs. A stub is a fake that replaces a step.
 
     Args:
         app: An app that is connected to the broker.
         containers: The container engine, if there is one.
-        is_isolated: Whether requests need a stub too, as they do in a test.
+        is_test: Whether this runs in a test, which sends no real HTTP requests and so needs a stub for each.
     """
 
     def __init__(
@@ -112,7 +119,7 @@ class Runner:
         listener: Listener,
         containers: Containers | None = None,
         *,
-        is_isolated: bool = False,
+        is_test: bool = False,
     ) -> None:
         self._app = app
         self._bundle = bundle
@@ -120,7 +127,7 @@ class Runner:
         self._clock = clock
         self._listener = listener
         self._containers = containers
-        self._is_isolated = is_isolated
+        self._is_test = is_test
 
     async def run(self, defined: DefinedHandler | None, job: Job, payload: bytes) -> object:
         """Run one attempt of a job, and return its result. A failure is reported to the listener and then raised.
@@ -129,15 +136,16 @@ class Runner:
         job. Raises HandlerFailed.
         """
         self._listener.started(job)
-        nodes: Lineage = ()
+        nodes: Lineage = ()  # The path from the flow's root down to this job.
         if job.flow_id:
             nodes = await lineage.fetch(self._app, _read_uncached, job.flow_id, job.id)
-        path, path_without_items = _paths(job, nodes)
+        path, path_without_indexes = _paths(job, nodes)
         job = _EchoingJob(job, functools.partial(self._listener.logged, path))
-        attempt = _Attempt(job, payload, path, nodes, self._stubs.find(path, path_without_items, job.name))
+        stub = self._stubs.find(path, path_without_indexes, job.name)
+        attempt = _Attempt(job, payload, path, nodes, stub)
         try:
             if defined is None:
-                return await self._run_stub(attempt, self._require_stub(attempt), _describe_call(attempt))
+                return await self._run_stub(attempt, self._require_stub(attempt), _build_stub_call(attempt))
             if defined.handler.http is not None:
                 return await self._send(attempt, defined.handler.http)
             return await self._run_pod(attempt, defined)
@@ -152,9 +160,9 @@ class Runner:
         raise failure
 
     def _report_mistake(self, error: Exception) -> HandlerFailed:
-        """Tell the listener of a mistake in the stubs or the input, and return the error for the caller to raise.
+        """Tell the listener of a mistake in the stubs or the manifests, and return the error for the caller to raise.
 
-        That error is permanent, and fails the run even if the step is optional.
+        That error is a HandlerRemoved, because this kind of failure ends the run even if the step is optional.
         """
         self._listener.cannot_run(error)
         return HandlerRemoved(str(error), permanent=True)
@@ -162,7 +170,7 @@ class Runner:
     def _require_stub(self, attempt: _Attempt) -> Stub:
         """Return the attempt's stub, or fail the whole run if it has none."""
         if attempt.stub is None:
-            remedy = f"call env.stub({attempt.path!r}) before it starts" if self._is_isolated else "add one with --stub"
+            remedy = f"call env.stub({attempt.path!r}) before it starts" if self._is_test else "add one with --stub"
             raise self._report_mistake(RuntimeError(f"step {attempt.path} has no stub; {remedy}"))
         return attempt.stub
 
@@ -183,7 +191,7 @@ class Runner:
             raise self._report_mistake(error) from None
 
     async def _run_stub(self, attempt: _Attempt, stub: Stub, call: StubCall) -> object:
-        """Return a stub's result, and turn its failure into an ordinary failed attempt."""
+        """Return a stub's result. If the stub fails, raise HandlerFailed, so that the job is retried as usual."""
         try:
             return await self._call_stub(stub, call)
         except StubFailed as error:
@@ -191,10 +199,10 @@ class Runner:
 
     async def _send(self, attempt: _Attempt, request: Http) -> object:
         """Send an HTTP step's request and return its result, or let its stub answer. In a test, a stub is required."""
-        if attempt.stub is not None or self._is_isolated:
+        if attempt.stub is not None or self._is_test:
             described = http_steps.describe(request, attempt.job, attempt.payload, self._bundle)
             result = await self._run_stub(
-                attempt, self._require_stub(attempt), _describe_call(attempt, request=described)
+                attempt, self._require_stub(attempt), _build_stub_call(attempt, request=described)
             )
             # Treat the stub's result as a response body, so that the same limits and decoding apply.
             body = ResultBuffer()
@@ -208,7 +216,8 @@ class Runner:
         sender = HttpHandler(
             request.url if secret_url is None else (lambda: secret_url),
             lambda: headers,
-            hold=lambda name, duration: self._app.queue(name).rate_limit_for(duration),
+            # After a 429 response, keep the job's queue from starting more jobs for a while.
+            hold=lambda queue, duration: self._app.queue(queue).rate_limit_for(duration),
             method=request.method,
             retry_statuses=request.retry_statuses,
         )
@@ -222,11 +231,11 @@ class Runner:
         The handler's deadline spans all attempts. A failure becomes permanent if no retry could start before it.
         """
         job = attempt.job
-        notes = Notes(job)
+        notes = Notes(job)  # Reports the attempt's progress and warnings to the broker.
         request = GetJobRequest(job_id=job.id, view=types_pb2.JOB_VIEW_FULL)
         stored = (await self._app.client.call(GetJobResponse, request)).job
         deadline = Deadline(defined.handler.active_deadline_seconds, job, notes, self._clock.now_ms)
-        deadline.resume(stored)
+        deadline.resume(stored)  # An earlier attempt may already have started the countdown.
         try:
             timeout_s = deadline.pod_timeout_s()
             output = PodOutput(_render(attempt, defined, stored, notes, timeout_s), job, notes)
@@ -254,6 +263,7 @@ class Runner:
             raise HandlerFailed("a pod with a workspace runs only in a flow; run its template", permanent=True)
         # The scope is the run that owns the volume: the whole flow, or a nested run with a private workspace.
         scope = await workspace_scope.find(self._find_template, self._app, handler, attempt.nodes)
+        # If nested templates each declare the workspace, the outermost one that gives it a size applies.
         settings = scope.sized.workspace
         try:
             is_shared = settings.access_mode == workspace.SHARED
@@ -274,12 +284,12 @@ class Runner:
         variables = kubelet.variables(output.pod, container, self._bundle, is_stubbed=True)
         words = [*container.get("command", ()), *container.get("args", ())]
         command = [kubelet.expand(word, variables) for word in words]
-        call = _describe_call(attempt, env=variables, command=command, pod=output.pod)
+        call = _build_stub_call(attempt, env=variables, command=command, pod=output.pod)
         try:
             output.simulate_success(await self._call_stub(stub, call, timeout_s))
         except StubFailed as error:
             output.simulate_failure(str(error), stub.exit_code)
-        except TypeError as error:
+        except TypeError as error:  # The stub's result does not fit the step's resultFrom format.
             raise self._report_mistake(
                 TypeError(f"the stub of step {attempt.path} has an unusable result: {error}")
             ) from None
@@ -309,9 +319,9 @@ def _paths(job: Job, nodes: Lineage) -> tuple[str, str]:
     return ".".join(keys) or job.name, ".".join(names) or job.name
 
 
-def _describe_call(attempt: _Attempt, **fields: Any) -> StubCall:
+def _build_stub_call(attempt: _Attempt, **fields: Any) -> StubCall:
     """Return the StubCall for an attempt. Its data is the payload decoded from JSON, or else the raw bytes."""
-    # Drop the reserved member that carries the values of the pod's references, which is not the user's data.
+    # The payload can have an extra key with the values of the pod's `$(...)` references. A stub must not see it.
     text, _ = pod_references.detach(attempt.payload.decode(errors="replace"))
     try:
         data = msgspec.json.decode(text or "null")
@@ -324,8 +334,8 @@ def _render(
     attempt: _Attempt, defined: DefinedHandler, stored: types_pb2.Job, notes: Notes, timeout_s: int | None
 ) -> dict[str, Any]:
     """Render the attempt's Kubernetes Job, and return the pod that the Job controller would create from it."""
-    # A handler inside a template or a scheduler has an owner, and runs in the operator's pool. Others are in a
-    # WorkerPool.
+    # Use the pool that a cluster would. `owner` is the template or scheduler that defines the handler, whose pods run
+    # in the operator's own pool. Without an owner, the defining resource is itself a WorkerPool.
     pool_name = MANAGED_POOL if defined.handler.owner else defined.resource.name
     pool = Pool(namespace=defined.resource.namespace or "default", name=pool_name, uid="local")
     rendered = delivery.render(
@@ -337,7 +347,7 @@ def _render(
         nodes=attempt.nodes,
         notes=notes,
         timeout_s=timeout_s,
-        store_labels={},
+        store_labels={},  # Only a cluster's clean-up needs the label that identifies the broker's data.
     )
     job_name = rendered["metadata"]["name"]
     template = rendered["spec"]["template"]

@@ -49,6 +49,7 @@ class Files:
                 member.mtime = int(time.time())  # noqa: TID251 - files always have the real time
                 writer.addfile(member, io.BytesIO(entry.content or b""))
         # Podman stops reading at the archive's end marker, and can report a broken pipe if any padding follows it.
+        # Cut off the padding, and try again if that error still occurs.
         unpadded = archive.getvalue()[: writer.offset]
         for tries_left in reversed(range(_UPLOAD_TRIES)):
             try:
@@ -63,7 +64,7 @@ class Files:
         """Return S_IFDIR, S_IFLNK or S_IFREG for a path without following a link, or None if nothing is there."""
         if self._engine.is_podman:
             # Podman's stat call follows links in a volume, so a link shows only in an archive of its parent directory.
-            return await self._engine.follow(lambda: self._find_in_parent(PurePosixPath(path)))
+            return await self._engine.call_long_running(lambda: self._find_in_parent(PurePosixPath(path)))
         try:
             details = await self._engine.call(self._stat, path)
         except docker.errors.NotFound:

@@ -64,18 +64,18 @@ class Engine:
     async def call(self, function: Callable[..., T], *args: Any, **options: Any) -> T:
         """Run a short blocking call in a thread, and return its result.
 
-        Cancelling the caller does not stop the call, so it is tracked for `settle` to wait for.
+        Cancelling the caller does not stop the call, so it is tracked for `wait_for_pending_calls`.
         """
         future = _in_thread(lambda: function(*args, **options))
         self._pending.add(future)
         future.add_done_callback(self._pending.discard)
         return await asyncio.wrap_future(future)
 
-    async def follow(self, function: Callable[[], T]) -> T:
-        """Run a long blocking call, such as an image pull, in a thread. Unlike with `call`, `settle` ignores it."""
+    async def call_long_running(self, function: Callable[[], T]) -> T:
+        """Run a long blocking call, such as an image pull, in a thread. `wait_for_pending_calls` ignores it."""
         return await asyncio.wrap_future(_in_thread(function))
 
-    async def settle(self) -> None:
+    async def wait_for_pending_calls(self) -> None:
         """Wait for the calls that `call` has started, so that none creates a container or a volume after a clean-up."""
         await asyncio.wrap_future(_in_thread(lambda: futures.wait(self._pending.copy())))
 
@@ -103,7 +103,7 @@ def _in_thread(function: Callable[[], T]) -> futures.Future[T]:
     A pool could run out of threads, because each running container occupies one.
     """
     future: futures.Future[T] = futures.Future()
-    future.set_running_or_notify_cancel()
+    future.set_running_or_notify_cancel()  # This makes the future impossible to cancel, as the thread is.
 
     def run() -> None:
         try:
@@ -168,7 +168,7 @@ def _configured_address(requested: str | None) -> _Address | None:
         return selected
     for path in (_DOCKER_SOCKET, settings.podman_socket()):
         if path.exists():
-            return _Address(f"unix://{path}", "the default")
+            return _Address(url=f"unix://{path}", source="the default")
     if shutil.which("podman") is None:
         raise EngineError(f"no container engine is running; {_REMEDY}")
     return None
@@ -204,7 +204,7 @@ async def _podman_service() -> AsyncIterator[_Address]:
     )
     try:
         await _wait_for_socket(directory)
-        yield _Address(f"unix://{directory}/podman.sock", "the default")
+        yield _Address(url=f"unix://{directory}/podman.sock", source="the default")
     finally:
         # A line on its standard input makes the shell script stop the service and delete the directory.
         await service.communicate(b"\n")

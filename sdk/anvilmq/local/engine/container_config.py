@@ -53,6 +53,7 @@ def build(
     host = _privileges(security, pod_security) | _memory_limit(container)
     host["NetworkMode"] = network.mode
     targets = {mount.target.rstrip("/") for mount in mounts}
+    # Add any /etc/hosts and /etc/resolv.conf shared from a sidecar, unless the container mounts its own.
     network_files = [file for file in network.files if file.target not in targets]
     host["Mounts"] = [
         {"Type": "bind", "Source": mount.source, "Target": mount.target, "ReadOnly": mount.is_read_only}
@@ -83,9 +84,10 @@ def build(
 
 
 def needs_writable_root(config: Fields) -> bool:
-    """Return whether a container that runs as root needs write permission on / in order to create files there.
+    """Return whether the directory / needs its owner's write bit for this container to create files there.
 
-    Root normally ignores permissions, but it may not once capabilities are dropped. An empty user means root.
+    The root user normally bypasses file permissions, but dropping capabilities can remove that power. The bit is of no
+    use to other users, or on a read-only file system. An empty user means root.
     """
     host = config["HostConfig"]
     is_root = config["User"].partition(":")[0] in ("", "0", "root")

@@ -18,7 +18,9 @@ from anvilmq.outcomes import HandlerFailed
 START_ERROR_CODE: Final = 128
 """The exit code that Kubernetes reports for a container whose command could not be started."""
 _LOG_DRAIN_S: Final = 10
-_POLL_S: Final = 1.0
+_STATE_CHECK_INTERVAL_S: Final = 10.0
+_MIN_PROBE_TIMEOUT_S: Final = 10.0
+_LOG_DRAIN_AFTER_STOP_S: Final = 1.0
 _MAX_HELD_BYTES: Final = 16_384
 _LISTENING: Final = r"(?m)^\s*\d+: (0{{8}}|0{{32}}):{port:04X} \S+ 0A "
 """Matches a socket in /proc/net/tcp or tcp6 that listens on all addresses. The kubelet cannot reach localhost."""
@@ -37,7 +39,7 @@ class Container:
         self.writes_to = writes_to
         self.start_error = ""
         self._engine = engine
-        self._output: asyncio.Future[None] | None = None
+        self._copying_output: asyncio.Future[None] | None = None
 
     async def start(self, log: ContainerLog) -> None:
         """Start the container, and copy its output to `log` in the background.
@@ -57,50 +59,54 @@ class Container:
             """Pass the output from this thread to the log, until it ends or the connection or the loop is closed."""
 
             async def feed(chunk: bytes) -> None:
-                """Write to the log on the event loop's thread."""
+                """Write to the log. This is a coroutine so that the copying thread can run it on the event loop."""
                 log.feed(chunk)
 
+            # A closed connection raises OSError, and a closed event loop raises RuntimeError.
             with contextlib.closing(frames), contextlib.suppress(OSError, RuntimeError):
                 for chunk in _whole_lines(frames):
                     # Waiting for each chunk keeps a flood of output from filling the memory.
                     asyncio.run_coroutine_threadsafe(feed(chunk), loop).result()
 
-        self._output = asyncio.ensure_future(self._engine.follow(copy))
+        self._copying_output = asyncio.ensure_future(self._engine.call_long_running(copy))
         try:
             await self._engine.call(api.start, self.id)
         except docker.errors.APIError as error:
             self.start_error = explain(error)
-            self._output.cancel()
+            self._copying_output.cancel()
 
     async def wait(self) -> Mapping[str, Any]:
         """Wait until the container has exited and its output has been copied, and return its state."""
         if self.start_error:
             return {"ExitCode": START_ERROR_CODE}
-        assert self._output is not None
+        assert self._copying_output is not None
         api = self._engine.api
         # Watch for the end of the output first, because Podman's own wait call notices an exit much later.
-        state = await self._state_after_output()
+        state = await self._poll_state()
         while state.get("Running"):
-            if self._output.done():
+            if self._copying_output.done():
                 # The output ended early, so only the engine can report the exit.
-                await self._engine.follow(lambda: api.wait(self.id))
-            state = await self._state_after_output()
-        await asyncio.wait([self._output], timeout=_LOG_DRAIN_S)
+                await self._engine.call_long_running(lambda: api.wait(self.id))
+            state = await self._poll_state()
+        await asyncio.wait([self._copying_output], timeout=_LOG_DRAIN_S)
         return state
 
-    async def _state_after_output(self) -> Mapping[str, Any]:
-        """Wait up to ten seconds for the output to end, and return the container's state, even if it still runs."""
-        assert self._output is not None
-        await asyncio.wait([self._output], timeout=_POLL_S * 10)
+    async def _poll_state(self) -> Mapping[str, Any]:
+        """Return the container's state as soon as its output ends, which usually means that it has exited.
+
+        If the output stays open for the check interval, return the state anyway, which may still be running.
+        """
+        assert self._copying_output is not None
+        await asyncio.wait([self._copying_output], timeout=_STATE_CHECK_INTERVAL_S)
         state: Mapping[str, Any] = (await self._engine.call(self._engine.api.inspect_container, self.id))["State"]
         return state
 
     async def stop(self, grace_s: int) -> None:
-        """Send the stop signal, and kill the container after its grace period."""
+        """Send the stop signal, kill the container after its grace period, and wait briefly for its last output."""
         with contextlib.suppress(docker.errors.NotFound):
-            await self._engine.follow(lambda: self._engine.api.stop(self.id, timeout=grace_s))
-        if self._output is not None:
-            await asyncio.wait([self._output], timeout=_POLL_S)
+            await self._engine.call_long_running(lambda: self._engine.api.stop(self.id, timeout=grace_s))
+        if self._copying_output is not None:
+            await asyncio.wait([self._copying_output], timeout=_LOG_DRAIN_AFTER_STOP_S)
 
     async def network_namespace(self) -> Network:
         """Return a Network that joins this sidecar by the path of its network namespace. Only Podman accepts this."""
@@ -108,6 +114,7 @@ class Container:
         path = details["NetworkSettings"].get("SandboxKey")
         if not path:
             raise HandlerFailed("the pod's first sidecar has no network to share; check in its log whether it exited")
+        # Joining by path does not share the sidecar's hosts and DNS files, so they must be mounted explicitly.
         sources = {"/etc/hosts": details.get("HostsPath"), "/etc/resolv.conf": details.get("ResolvConfPath")}
         files = [Mount(source, target, is_read_only=False) for target, source in sources.items() if source]
         return Network(f"ns:{path}", files)
@@ -118,11 +125,13 @@ class Container:
         A tcpSocket probe does not connect. It looks for a listener on `port` in the container's own socket tables.
         """
         try:
-            async with asyncio.timeout(max(probe.get("timeoutSeconds", 1), _POLL_S * 10)):
+            async with asyncio.timeout(max(probe.get("timeoutSeconds", 1), _MIN_PROBE_TIMEOUT_S)):
                 if "exec" in probe:
-                    exit_code, _ = await self._engine.follow(lambda: self._execute(probe["exec"].get("command", [])))
+                    exit_code, _ = await self._engine.call_long_running(
+                        lambda: self._execute(probe["exec"].get("command", []))
+                    )
                     return exit_code == 0
-                exit_code, output = await self._engine.follow(
+                exit_code, output = await self._engine.call_long_running(
                     lambda: self._execute(["cat", "/proc/net/tcp", "/proc/net/tcp6"])
                 )
         except (TimeoutError, docker.errors.APIError):
@@ -160,14 +169,17 @@ def _whole_lines(frames: Iterable[tuple[bytes | None, bytes | None]]) -> Iterato
 
 @contextlib.asynccontextmanager
 async def paused(engine: Engine, containers: Iterable[Container]) -> AsyncIterator[None]:
-    """Keep containers from running during a block. Raises HandlerFailed if one cannot be paused."""
-    frozen: list[str] = []
+    """Pause containers during a block, so that they cannot change a volume while another mounts a subPath of it.
+
+    Raises HandlerFailed if one cannot be paused.
+    """
+    to_resume: list[str] = []
 
     async def pause(container_id: str) -> None:
-        """Pause a container. A refusal is an error only if the container is still running."""
+        """Pause a container. If the engine refuses, raise HandlerFailed unless the container has already exited."""
         try:
             # Record it first, because the pause can take effect even if this task is cancelled.
-            frozen.append(container_id)
+            to_resume.append(container_id)
             await engine.call(engine.api.pause, container_id)
         except docker.errors.APIError as error:
             with contextlib.suppress(docker.errors.NotFound):
@@ -187,5 +199,5 @@ async def paused(engine: Engine, containers: Iterable[Container]) -> AsyncIterat
         yield
     finally:
         # A pause that is still in progress must not take effect after the resume.
-        await engine.settle()
-        await asyncio.gather(*map(resume, frozen))
+        await engine.wait_for_pending_calls()
+        await asyncio.gather(*map(resume, to_resume))

@@ -60,7 +60,7 @@ class Images:
         if details is None and policy != "Never":
             self._note(f"pulling {name}")
             try:
-                await self._engine.follow(lambda: self._pull(name))
+                await self._engine.call_long_running(lambda: self._pull(name))
             except docker.errors.DockerException as error:
                 raise Unresolved(f"image {name} cannot be pulled ({explain(error)}); {remedy}") from None
             details = await self._inspect(name)

@@ -49,13 +49,14 @@ async def owning(engine: Engine) -> AsyncIterator[Owner]:
     path = directory / f"{owner.id}.lock"
     with path.open("x") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
-        # Write only after locking. Other commands skip an empty file, so they never mistake this owner for a dead one.
+        # Record which engine has the objects, because other commands clean up only files that name their own engine.
+        # Write only after locking, so that they never see such a file unlocked and take this command for dead.
         file.write(engine.identity)
         file.flush()
         try:
             yield owner
         finally:
-            await engine.settle()
+            await engine.wait_for_pending_calls()
             await _remove_objects(engine, owner.id, owner.kept_volumes)
             path.unlink(missing_ok=True)
 
@@ -66,7 +67,7 @@ async def _remove_leftovers(engine: Engine, directory: Path) -> None:
         # BlockingIOError means that the owner still holds its lock, and so is alive.
         with contextlib.suppress(FileNotFoundError, BlockingIOError), path.open() as file:
             if file.read() != engine.identity:
-                continue
+                continue  # The file is for another engine, or its command has only just created it.
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             # If the file is gone, its owner has just ended normally, and any volume that it kept must stay.
             if path.exists():
@@ -89,7 +90,7 @@ async def _remove_objects(engine: Engine, owner_id: str, kept_volumes: Collectio
 
 async def remove_container(engine: Engine, container_id: str, *, may_be_running: bool = True) -> None:
     """Kill and remove a container, with the volumes that its image declares."""
-    # Podman would wait for the grace period of a container that is still running.
+    # Kill it first, because Podman's forced removal would wait for a running container's whole grace period.
     if may_be_running:
         with contextlib.suppress(docker.errors.APIError):
             await engine.call(engine.api.kill, container_id)

@@ -66,7 +66,7 @@ class Node:
         self.workspaces = workspaces
         self.starting = asyncio.Lock()
         self.running: set[Container] = set()
-        self._attempts: set[asyncio.Task[Any]] = set()
+        self._pod_tasks: set[asyncio.Task[Any]] = set()
         self._numbers = itertools.count(1)
         self._removals: set[asyncio.Task[None]] = set()
 
@@ -78,7 +78,7 @@ class Node:
         pod = _Pod(self, output, f"anvilmq-{self.owner.id}-{next(self._numbers)}")
         task = asyncio.current_task()
         assert task is not None
-        self._attempts.add(task)
+        self._pod_tasks.add(task)  # This lets `stop` cancel it.
         try:
             try:
                 async with asyncio.timeout(timeout_s):
@@ -90,10 +90,10 @@ class Node:
         except connection.ERRORS as error:
             raise kubelet.Unresolved(f"the container engine failed ({connection.explain(error)})") from None
         finally:
-            self._attempts.discard(task)
-            self._in_background(pod.remove())
+            self._pod_tasks.discard(task)
+            self._start_removal(pod.remove())
 
-    def _in_background(self, removal: Coroutine[Any, Any, None]) -> None:
+    def _start_removal(self, removal: Coroutine[Any, Any, None]) -> None:
         """Start a pod's removal as a task that `stop` waits for."""
         task = asyncio.create_task(removal)
         self._removals.add(task)
@@ -102,10 +102,10 @@ class Node:
     async def stop(self) -> None:
         """End the pods that are still running without a grace period, and wait until their containers are gone."""
         # The first cancellation starts a pod's graceful stop, and the next one interrupts it.
-        while self._attempts:
-            for task in self._attempts:
+        while self._pod_tasks:
+            for task in self._pod_tasks:
                 task.cancel()
-            await asyncio.wait(self._attempts, timeout=0.1)
+            await asyncio.wait(self._pod_tasks, timeout=0.1)
         await asyncio.gather(*self._removals)
 
 
@@ -115,8 +115,8 @@ async def open_node(
 ) -> AsyncIterator[Node]:
     """Yield a Node that runs pods on this engine, and remove its containers and volumes afterwards.
 
-    `note` prints progress. If `store_id` is set, it identifies broker data that outlives the command, and the
-    workspaces are kept for it. Raises EngineError.
+    `note` prints progress. `store_id` is the ID of the broker's database if that is kept after the command ends. The
+    runs' workspace volumes are then kept too, so that a later command can use them. Raises EngineError.
     """
     try:
         if options.network is not None:
@@ -155,9 +155,9 @@ class _Pod:
         self._output = output
         self._pod = output.pod
         self._name = name
-        self._created: list[str] = []
+        self._created_names: list[str] = []
         self._started: list[Container] = []
-        self._sidecars: dict[asyncio.Task[Fields], str] = {}
+        self._sidecar_exits: dict[asyncio.Task[Fields], str] = {}
         self._first_sidecar: Container | None = None
 
     async def run(self, workspace: Workspace | None) -> None:
@@ -191,7 +191,8 @@ class _Pod:
         supplied = list(self._node.options.volumes)
         if has_workspace:
             supplied.append(WORKSPACE_VOLUME)
-        for problem in preflight.pod_problems({"spec": self._pod["spec"]}, self._node.bundle, supplied):
+        problem = next(preflight.pod_problems({"spec": self._pod["spec"]}, self._node.bundle, supplied), None)
+        if problem is not None:
             raise kubelet.Unresolved(problem)
 
     async def _prepare_volumes(self, image: Image, workspace: Workspace | None) -> PodVolumes:
@@ -199,11 +200,11 @@ class _Pod:
         node = self._node
         own = await self._engine.call(self._engine.api.create_volume, self._name, labels=node.owner.labels)
         binds = [f"{self._name}:{volumes.POD_MOUNT}"]
-        shared: Volume | None = None
+        workspace_volume: Volume | None = None
         if workspace is not None:
-            shared = await node.workspaces.provide(workspace)
-            binds.append(f"{shared.name}:{volumes.WORKSPACE_MOUNT}")
-            self._record_workspace(workspace, shared)
+            workspace_volume = await node.workspaces.provide(workspace)
+            binds.append(f"{workspace_volume.name}:{volumes.WORKSPACE_MOUNT}")
+            self._record_workspace(workspace, workspace_volume)
         # The engine reads and writes a volume's files only through a container. This one never starts, so any image
         # works.
         config = {"Image": image.name, "Entrypoint": ["never-started"], "User": "0"}
@@ -211,14 +212,14 @@ class _Pod:
         container_id = await self._create(config_with_volumes, self._name, labels={})
         files = Files(self._engine, container_id)
         pod_volumes = PodVolumes(self._pod, files, own["Mountpoint"], self._output.notes)
-        await pod_volumes.prepare(node.bundle, shared, node.options.volumes)
+        await pod_volumes.prepare(node.bundle, workspace_volume, node.options.volumes)
         return pod_volumes
 
     def _record_workspace(self, workspace: Workspace, volume: Volume) -> None:
         """Save the workspace's volume in the job's progress, so that a retry can tell whether its files still exist."""
         notes = self._output.notes
         notes.progress.workspace = volume.name
-        # The IDs differ if the workspace is private to a nested run.
+        # The scope is the run that owns the workspace. Record it only if it is a nested run, and not the whole flow.
         if workspace.scope_id != workspace.flow_id:
             notes.progress.scope = workspace.scope_id
         notes.save()
@@ -227,23 +228,24 @@ class _Pod:
         """Create a container with the owner's labels, without starting it, and return its ID."""
         labelled = {**config, "Labels": {**self._node.owner.labels, **labels}}
         # A cancelled call can still create the container, which `remove` then finds by its name.
-        self._created.append(name)
+        self._created_names.append(name)
         created = await self._engine.call(self._engine.api.create_container_from_config, labelled, name)
         return str(created["Id"])
 
     async def _start(self, container: Fields, image: Image, pod_volumes: PodVolumes) -> Container:
         """Create and start one container of the pod.
 
-        A running container could turn a subPath into a symbolic link between its check and the start, which would
-        expose the engine's own files. Every container that can write to such a volume is therefore paused meanwhile.
+        Each subPath is checked not to be a symbolic link, which could expose files on the engine's machine. A running
+        container could replace it with one after that check, so all that can write to its volume are paused until this
+        one has started.
         """
         node = self._node
         variables = kubelet.variables(self._pod, container, node.bundle)
-        sub_path_volumes = pod_volumes.sources(container, only_sub_paths=True)
+        sub_path_volumes = pod_volumes.sub_path_sources(container)
         labels = {ownership.SIDECAR_LABEL: "true"} if container.get("restartPolicy") == "Always" else {}
         async with node.starting:
             writers = [other for other in node.running if not sub_path_volumes.isdisjoint(other.writes_to)]
-            network = await self._network_while_paused(writers)
+            network = await self._choose_network(writers)
             writers_paused = containers.paused(self._engine, writers) if writers else contextlib.nullcontext()
             async with writers_paused:
                 mounts = await pod_volumes.mounts(container, variables)
@@ -252,16 +254,16 @@ class _Pod:
                 )
                 container_id = await self._create(config, f"{self._name}-{container['name']}", labels)
                 if self._engine.is_podman and container_config.needs_writable_root(config):
-                    # Podman gives / the mode 0555, whereas a cluster gives it 0755.
+                    # Change the mode of / from Podman's 0555 to the 0755 that it has in a cluster.
                     await Files(self._engine, container_id).upload("/", {".": Entry(0o755)})
-                writes_to = pod_volumes.sources(container, only_sub_paths=False)
+                writes_to = pod_volumes.writable_sources(container)
                 started = Container(self._engine, container_id, writes_to)
                 self._started.append(started)
                 node.running.add(started)
                 await started.start(self._output.logs[container["name"]])
         return started
 
-    async def _network_while_paused(self, paused: Collection[Container]) -> Network:
+    async def _choose_network(self, paused: Collection[Container]) -> Network:
         """Return the network for the next container: that of the pod's first sidecar, or else the configured one.
 
         `paused` lists the containers that will be paused while the next one starts.
@@ -280,7 +282,7 @@ class _Pod:
             raise HandlerFailed(f"sidecar {container['name']} could not start: {started.start_error}")
         if self._first_sidecar is None:
             self._first_sidecar = started  # The later containers join its network.
-        self._sidecars[asyncio.create_task(started.wait())] = container["name"]
+        self._sidecar_exits[asyncio.create_task(started.wait())] = container["name"]
         if "startupProbe" in container:
             await self._unless_sidecar_exits(_probe_until_ready(container, started))
 
@@ -288,11 +290,11 @@ class _Pod:
         """Await `work` and return its result. If a sidecar exits first, cancel it and raise HandlerFailed."""
         task = asyncio.create_task(work)
         try:
-            done, _ = await asyncio.wait([task, *self._sidecars], return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait([task, *self._sidecar_exits], return_when=asyncio.FIRST_COMPLETED)
             if task in done:
                 return task.result()
             sidecar = done.pop()
-            problem = f"sidecar {self._sidecars[sidecar]} exited with code {sidecar.result()['ExitCode']}"
+            problem = f"sidecar {self._sidecar_exits[sidecar]} exited with code {sidecar.result()['ExitCode']}"
             raise HandlerFailed(f"{problem}; a cluster would restart it, but a local run cannot")
         finally:
             task.cancel()
@@ -317,13 +319,14 @@ class _Pod:
 
     async def stop(self) -> None:
         """Stop the containers that are still running in reverse order, within one grace period."""
-        for task in self._sidecars:
+        # Stop watching the sidecars, whose exit is no longer a failure.
+        for task in self._sidecar_exits:
             task.cancel()
         loop = asyncio.get_running_loop()
         ends_at = loop.time() + self._pod["spec"].get("terminationGracePeriodSeconds", _DEFAULT_GRACE_S)
         for container in reversed(self._started.copy()):
             # A start that was in progress must not take effect after the stop.
-            await self._engine.settle()
+            await self._engine.wait_for_pending_calls()
             await container.stop(max(0, round(ends_at - loop.time())))
             self._forget(container)
         for log in self._output.logs.values():
@@ -332,8 +335,8 @@ class _Pod:
     async def remove(self) -> None:
         """Remove the containers and the volume. Whatever fails here is removed when the command ends."""
         with contextlib.suppress(*connection.ERRORS):
-            await self._engine.settle()
-            for name in reversed(self._created):
+            await self._engine.wait_for_pending_calls()
+            for name in reversed(self._created_names):
                 await ownership.remove_container(self._engine, name, may_be_running=bool(self._started))
             await ownership.remove_volume(self._engine, self._name)
         self._node.running.difference_update(self._started)

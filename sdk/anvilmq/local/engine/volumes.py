@@ -34,13 +34,13 @@ class _Directory(NamedTuple):
 
     Attributes:
         source: Its path on the engine's machine.
-        mounted_at: Its path for `Files`, or None for a directory on this machine.
-        template: The mode and the group of a directory that a subPath creates.
+        api_path: Its path for the engine's file API, or None for a directory that the user supplied on this machine.
+        new_subdirectory: The mode and the group of a directory that a subPath creates.
     """
 
     source: str
-    mounted_at: str | None
-    template: Entry
+    api_path: str | None
+    new_subdirectory: Entry
     is_read_only: bool = False
 
 
@@ -48,8 +48,9 @@ class PodVolumes:
     """The volumes of one pod.
 
     Args:
-        files: Gives access to POD_MOUNT and WORKSPACE_MOUNT.
-        path: The directory of the pod's own volume on the engine's machine.
+        files: Reads and writes files through a helper container, which mounts the pod's own engine volume at POD_MOUNT
+            and the run's workspace at WORKSPACE_MOUNT.
+        path: The directory of the pod's own engine volume on the engine's machine.
     """
 
     def __init__(self, pod: Fields, files: Files, path: str, notes: Notes) -> None:
@@ -76,7 +77,10 @@ class PodVolumes:
             elif name in host_volumes:
                 is_read_only = volume.get("persistentVolumeClaim", {}).get("readOnly", False)
                 self._directories[name] = _Directory(
-                    source=str(host_volumes[name]), mounted_at=None, template=Entry(0o755), is_read_only=is_read_only
+                    source=str(host_volumes[name]),
+                    api_path=None,
+                    new_subdirectory=Entry(0o755),
+                    is_read_only=is_read_only,
                 )
             else:
                 entries |= self._add_own_volume(name, kubelet.files(volume, self._pod, bundle))
@@ -91,8 +95,8 @@ class PodVolumes:
         top = self._directory_entry(0o777 if files is None else 0o755)
         self._directories[name] = _Directory(
             source=f"{self._path}/{path}",
-            mounted_at=f"{POD_MOUNT}/{path}",
-            template=top,
+            api_path=f"{POD_MOUNT}/{path}",
+            new_subdirectory=top,
             is_read_only=files is not None,
         )
         entries = {path: top}
@@ -111,11 +115,11 @@ class PodVolumes:
         As on a new disk in a cluster, only root and the pod's fsGroup can write to that directory.
         """
         top = self._directory_entry(0o755)
-        mounted_at = f"{WORKSPACE_MOUNT}/{WORKSPACE_FILES}"
+        api_path = f"{WORKSPACE_MOUNT}/{WORKSPACE_FILES}"
         source = f"{workspace.path}/{WORKSPACE_FILES}"
-        self._directories[WORKSPACE_VOLUME] = _Directory(source, mounted_at, top)
+        self._directories[WORKSPACE_VOLUME] = _Directory(source, api_path, top)
         async with workspace.preparing:
-            # `groups` has the fsGroup of each earlier pod, with None for a pod that had none.
+            # `groups` has the fsGroup of each earlier pod that used this workspace, with None for a pod that had none.
             other_groups = workspace.groups - {self._fs_group}
             if self._fs_group is not None and other_groups:
                 self._notes.warn(
@@ -123,8 +127,9 @@ class PodVolumes:
                     "run cannot; use the same fsGroup in every step"
                 )
             if self._fs_group not in workspace.groups:
-                # A new fsGroup takes over the directory. A pod without one only creates it if it is missing.
-                if self._fs_group is not None or await self._file_type(source, mounted_at) is None:
+                # The upload creates the top directory, or resets its group and mode. A pod without an fsGroup must not
+                # reset an existing one.
+                if self._fs_group is not None or await self._file_type(source, api_path) is None:
                     await self._files.upload(WORKSPACE_MOUNT, {WORKSPACE_FILES: top})
                 workspace.groups.add(self._fs_group)
 
@@ -132,22 +137,27 @@ class PodVolumes:
         """Return a directory entry with this mode. With an fsGroup, it is also setgid and writable by that group."""
         return Entry(mode) if self._fs_group is None else Entry(mode | _SET_GROUP, self._fs_group)
 
-    def sources(self, container: Fields, *, only_sub_paths: bool) -> set[str]:
-        """Return the directories, on the engine's machine, of some of the writable volumes that a container mounts.
+    def sub_path_sources(self, container: Fields) -> set[str]:
+        """Return the paths, on the engine's machine, of the changeable volumes that a container mounts with a subPath.
 
-        With `only_sub_paths`, these are the volumes that it mounts with a subPath. Otherwise they are the ones that it
-        mounts without readOnly.
+        A readOnly mount counts too, because another container may be able to write to the same volume.
         """
-        selected = set()
+        sources = set()
         for mount in container["volumeMounts"]:
             directory = self._directories[mount["name"]]
-            if only_sub_paths:
-                is_selected = bool(mount.get("subPath") or mount.get("subPathExpr"))
-            else:
-                is_selected = not mount.get("readOnly")
-            if is_selected and not directory.is_read_only:
-                selected.add(directory.source)
-        return selected
+            has_sub_path = bool(mount.get("subPath") or mount.get("subPathExpr"))
+            if has_sub_path and not directory.is_read_only:
+                sources.add(directory.source)
+        return sources
+
+    def writable_sources(self, container: Fields) -> set[str]:
+        """Return the paths, on the engine's machine, of the volumes that a container can write to."""
+        sources = set()
+        for mount in container["volumeMounts"]:
+            directory = self._directories[mount["name"]]
+            if not mount.get("readOnly") and not directory.is_read_only:
+                sources.add(directory.source)
+        return sources
 
     async def mounts(self, container: Fields, variables: Mapping[str, str]) -> list[Mount]:
         """Return a container's mounts, and create the directory of each subPath. Raises HandlerFailed."""
@@ -180,27 +190,28 @@ class PodVolumes:
 
     async def _create_if_missing(self, directory: _Directory, relative: str) -> int:
         """Create a directory at a path in a volume if nothing is there, and return the path's file type."""
-        if directory.mounted_at is None:  # The user supplied this directory, so it is on this machine.
+        if directory.api_path is None:  # The user supplied this directory, so it is on this machine.
             path = Path(directory.source, relative)
             if not (path.is_symlink() or path.exists()):  # noqa: ASYNC240 - these calls are brief
                 path.mkdir()  # noqa: ASYNC240
             return stat.S_IFMT(path.lstat().st_mode)  # noqa: ASYNC240
-        file_type = await self._file_type(f"{directory.source}/{relative}", f"{directory.mounted_at}/{relative}")
+        file_type = await self._file_type(f"{directory.source}/{relative}", f"{directory.api_path}/{relative}")
         if file_type is not None:
             return file_type
-        parent, _, name = f"{directory.mounted_at}/{relative}".rpartition("/")
-        await self._files.upload(parent, {name: directory.template})
+        parent, _, name = f"{directory.api_path}/{relative}".rpartition("/")
+        await self._files.upload(parent, {name: directory.new_subdirectory})
         return stat.S_IFDIR
 
-    async def _file_type(self, source: str, mounted_at: str) -> int | None:
+    async def _file_type(self, source: str, api_path: str) -> int | None:
         """Return the type of a file in a volume, such as S_IFDIR, or None if it does not exist.
 
-        `source` is its path on the engine's machine, and `mounted_at` is its path for the engine's API. Reading
+        `source` is its path on the engine's machine, and `api_path` is its path for the engine's API. Reading
         `source` directly is preferred, because Podman's API would send the whole parent directory.
         """
         path = Path(source)
-        if not os.access(path.parent, os.X_OK):
-            return await self._files.file_type(mounted_at)
+        can_read_directly = os.access(path.parent, os.X_OK)
+        if not can_read_directly:
+            return await self._files.file_type(api_path)
         try:
             return stat.S_IFMT(path.lstat().st_mode)  # noqa: ASYNC240 - the call is brief
         except FileNotFoundError:

@@ -44,7 +44,8 @@ class Workspaces:
     """Creates the volumes, and removes each when a cluster would.
 
     Args:
-        store_id: Identifies a broker's data that outlives the command. The volumes then outlive it too.
+        store_id: The ID of the broker's database, if that is kept after the command ends. The volumes are then kept
+            too, and labelled with this ID. If it is None, they are removed when the command ends.
     """
 
     def __init__(self, engine: Engine, owner: Owner, admin: Admin, store_id: str | None) -> None:
@@ -85,6 +86,7 @@ class Workspaces:
                 if parse_progress(job.progress_json).workspace == name:
                     problem = f"the run's workspace was deleted with the files of step {job.node_key}"
                     raise HandlerFailed(f"{problem}; start a new run, or retry from that step", permanent=True)
+        # The clean-up reads these labels to find the owning run, and how long to keep the volume if that run fails.
         labels = {pod_workspace.SCOPE: workspace.scope_id, _KEEP_FAILED: str(workspace.keep_failed_s)}
         details: dict[str, Any] = await self._engine.call(
             self._engine.api.create_volume, name, labels=self._labels | labels
@@ -111,7 +113,8 @@ class Workspaces:
     async def _has_expired(self, labels: Mapping[str, str], now_ms: int) -> bool:
         """Return whether a volume's run was deleted, has completed, or failed or was cancelled long enough ago."""
         try:
-            node = (await self._admin.get_job(GetJobRequest(job_id=labels[pod_workspace.SCOPE]))).job
+            run_id = labels[pod_workspace.SCOPE]
+            run = (await self._admin.get_job(GetJobRequest(job_id=run_id))).job
         except errors.NotFound:
             return True
-        return pod_workspace.has_expired(node, int(labels[_KEEP_FAILED]), now_ms)
+        return pod_workspace.has_expired(run, int(labels[_KEEP_FAILED]), now_ms)
