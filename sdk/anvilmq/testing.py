@@ -174,19 +174,20 @@ class Env:
             raise ValueError(f"start must be a datetime with a time zone, such as datetime.now(UTC), got {start!r}")
         self._start = start
         self.app = Anvil() if app is None else app
-        self._worker_app = self.app
+        self._worker_app = self.app  # With manifests, this becomes a copy in which stubs replace some handlers.
         self._manifests = StubbedManifests(manifests) if manifests else None
-        self._runs_stubs = work
+        self._should_run_stubs = work
         self._stub_worker: Worker | None = None
         self._concurrency = concurrency
-        self._work = work and len(self.app.registry) > 0
+        self._should_run_app = work and len(self.app.registry) > 0
         self._seed = seed
-        self._runs: Counter[str] = Counter()
+        self._runs: Counter[str] = Counter()  # The attempts per handler that ended at the time `_last_run_ms`.
         self._last_run_ms = 0
-        self._crashes: set[asyncio.Task[None]] = set()
-        self._ended = asyncio.Event()
-        self._yielding = asyncio.Lock()
+        self._crash_tasks: set[asyncio.Task[None]] = set()
+        self._attempt_ended = asyncio.Event()
+        self._idle_check_lock = asyncio.Lock()
         self._worker: Worker | None = None
+        # SyncEnv replaces these two, to delay sync handlers and run them on the test's thread. This gate delays nothing.
         self._gate = ClaimGate(())
         self._create_io: Callable[[Clock], EnvIo] = EnvIo
 
@@ -209,7 +210,7 @@ class Env:
         self._loopback = _DeadlockDetector(self._broker, self._running_jobs, self._progress_marker)
         # Zero jitter makes the SDK reconnect immediately, without the test having to advance the clock.
         self._client = Client(Settings(address="testing:1"), self._io, lambda: self._loopback, rng=lambda: 0.0)
-        # `lose_answer("AddJobBulk")` must apply to every bulk add.
+        # Send every bulk add as a unary call, so that `lose_answer("AddJobBulk")` can drop its response.
         self._client.lanes.may_stream = False
         # An application that closes its app, as a FastAPI lifespan does, must not then reach a real broker.
         self._client.outlives_app = True
@@ -220,21 +221,25 @@ class Env:
             self.app.use_client(self._previous_client)
             await self._broker.stop()
             raise
-        if self._work:
+        if self._should_run_app:
             await self._start_worker()
-        self._admitting = asyncio.create_task(self._gate.admit_async_jobs(self._is_waiting, self._run_ready_callbacks))
+        # The gate pauses the queues of sync handlers. This task opens it for async handlers that share those queues.
+        self._gate_opener = asyncio.create_task(
+            self._gate.admit_async_jobs(self._is_waiting, self._run_ready_callbacks)
+        )
         await self._run_ready_callbacks()
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
+        """Stop the workers and the broker, and restore the app's connection. A missing stub then fails the test."""
         self._runs.clear()  # The check for runaway jobs must not count earlier runs during the shutdown.
         if self._manifests is not None:
             await self._run_ready_callbacks()  # Let due steps start, so that a missing stub is noticed.
-        self._admitting.cancel()
-        await asyncio.wait([self._admitting])
-        await asyncio.gather(*self._crashes)
+        self._gate_opener.cancel()
+        await asyncio.wait([self._gate_opener])
+        await asyncio.gather(*self._crash_tasks)  # Let any crash from `crash_worker` finish restarting the worker.
         try:
-            await self._drive(self._shut_down())
+            await self._run_advancing_clock(self._shut_down())
         finally:
             self.app.use_client(self._previous_client)
             await self._broker.stop()
@@ -387,13 +392,17 @@ class Env:
         return round(self._clock.monotonic() * 1_000)
 
     async def _start_manifests(self) -> None:
-        """Apply the manifests to the broker, route their steps to stubs or the app, and start the stubs' worker."""
+        """Apply the manifests to the broker, and start a second worker for the steps that the tested app does not handle.
+
+        That worker runs `runner_app`, whose handlers call the stubs. The main worker gets a copy of the tested app, in
+        which stubs replace the handlers that they match.
+        """
         if self._manifests is None:
             return
         await self._manifests.apply(Admin(self._loopback))
         self._manifests.runner_app.use_client(self._client)
         self._worker_app = self._manifests.route(self.app, self._clock)
-        if self._runs_stubs:
+        if self._should_run_stubs:
             self._stub_worker = await self._manifests.start_worker(observer=self)
 
     def _raise_mistake(self) -> None:
@@ -405,15 +414,17 @@ class Env:
         return [worker.runtime for worker in (self._worker, self._stub_worker) if worker and worker.runtime]
 
     async def _start_worker(self) -> None:
-        # `_unfinished` assumes that every leased job has a slot, so disable prefetching.
+        """Start the worker that runs the tested app's handlers."""
         self._worker = _InProcessWorker(
             self._io,
             self._gate,
             self._worker_app,
             queues=[job.queue for job in self.app.registry],
             concurrency=self._concurrency,
-            # The queues of sync handlers get their own pool, which claims jobs only while the gate is open.
+            # Under SyncEnv, the queues of sync handlers get their own pool. The gate pauses that pool, except while the
+            # test waits for jobs.
             pools=[Pool(self._gate.queues, self._concurrency)] if self._gate.queues else (),
+            # A prefetched job is leased before it starts, so `_unfinished` would mistake it for a running one.
             prefetch=0,
             observers=[self],
         )
@@ -421,7 +432,7 @@ class Env:
 
     @contextlib.asynccontextmanager
     async def _running_jobs(self) -> AsyncIterator[None]:
-        """Open the gate for the duration of the block, so that the worker claims and runs the jobs of sync handlers.
+        """Let the jobs of sync handlers run during the block. Under SyncEnv, the gate pauses their queues otherwise.
 
         On exit, raise any mistake that the jobs have revealed in the test, such as a missing stub.
         """
@@ -430,7 +441,8 @@ class Env:
                 yield
         finally:
             if self._gate.queues:
-                await self._run_ready_callbacks()  # The broker must see the closed gate before the test's next add.
+                # Let the broker learn that the queues are paused again, or it would deliver the test's next job at once.
+                await self._run_ready_callbacks()
             self._raise_mistake()
 
     async def _is_waiting(self, job: JobDef[Any, Any]) -> bool:
@@ -446,12 +458,12 @@ class Env:
             if self._loop.time() >= give_up_at:
                 waits.abandon(attempts)
                 return
-            self._ended.clear()
+            self._attempt_ended.clear()
             # Poll too, because a handler can start waiting for the test instead of finishing.
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._ended.wait(), _POLL_S)
+                await asyncio.wait_for(self._attempt_ended.wait(), _POLL_S)
             await self._run_ready_callbacks()
-            if self._ended.is_set():
+            if self._attempt_ended.is_set():
                 give_up_at = self._loop.time() + waits.timeout_s
 
     async def _run_ready_callbacks(self) -> None:
@@ -461,7 +473,7 @@ class Env:
         ready: Sequence[object] | None = vars(self._loop).get("_ready")
         idle = 0
         # Two tasks that yield at the same time would keep the loop busy for each other.
-        async with self._yielding:
+        async with self._idle_check_lock:
             for _ in range(MAX_ITERATIONS):
                 await asyncio.sleep(0)
                 idle = 0 if ready else idle + 1
@@ -480,7 +492,7 @@ class Env:
     def _progress_marker(self) -> object:
         """Return a value that changes when the clock advances or a handler finishes, to detect a deadlock.
 
-        Return None while a handler is running, unless it is only sleeping in simulated time.
+        Return None if there can be no deadlock, because a running handler may still finish without the clock advancing.
         """
         for runtime in self._runtimes():
             if not all(map(waits_for_clock, runtime.dispatcher.running())):
@@ -488,24 +500,24 @@ class Env:
         return self._clock.now_ms(), self._runs.total()
 
     def _flush_settlements(self) -> None:
-        """Send finished jobs' outcomes now, instead of waiting for a handler's thread to request it."""
+        """Make the workers send the outcomes of finished jobs to the broker now, and wake up `_wait_idle`."""
         for runtime in self._runtimes():
             runtime.session.schedule_flush()
-        self._ended.set()
+        self._attempt_ended.set()
 
     def _unfinished(self) -> set[Attempt]:
-        """Return the attempts that are running or whose results have yet to reach the session."""
+        """Return the attempts that are running, or that have ended but whose outcome is not being reported yet."""
         attempts: set[Attempt] = set()
         for runtime in self._runtimes():
             attempts.update(runtime.dispatcher.running())
-            # A job frees its concurrency slot before its outcome is queued, so check the leases too.
+            # An attempt leaves `running()` shortly before its lease is marked as `settling` (being reported).
             attempts.update(lease.owner for lease in runtime.session.leases.held() if not lease.settling)
         return attempts
 
     def _crash(self) -> None:
         crash = self._loop.create_task(self._crash_now())
-        self._crashes.add(crash)
-        crash.add_done_callback(self._crashes.discard)
+        self._crash_tasks.add(crash)
+        crash.add_done_callback(self._crash_tasks.discard)
 
     async def _crash_now(self) -> None:
         worker, self._worker = self._worker, None
@@ -518,7 +530,7 @@ class Env:
             await worker.stop(grace="0")
         await self._client.close()
 
-    async def _drive(self, work: Any) -> None:
+    async def _run_advancing_clock(self, work: Any) -> None:
         """Run a coroutine, advancing the clock until it finishes."""
         task = asyncio.ensure_future(work)
         while not task.done():
@@ -544,7 +556,7 @@ class SyncEnv:
         if threads.running_loop():
             raise RuntimeError("env_sync() blocks the running event loop. Use `async with testing.env(app)` instead.")
         self._env._create_io = functools.partial(BlockingEnvIo, threading.get_ident())  # noqa: SLF001
-        self._env._gate = ClaimGate(list(self.app.registry) if self._env._work else ())  # noqa: SLF001
+        self._env._gate = ClaimGate(list(self.app.registry) if self._env._should_run_app else ())  # noqa: SLF001
         with contextlib.ExitStack() as stack:
             loop = stack.enter_context(background_loop())
             asyncio.run_coroutine_threadsafe(self._env.__aenter__(), loop).result()

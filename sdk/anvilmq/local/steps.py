@@ -56,7 +56,7 @@ def handlers(bundle: Bundle) -> dict[Target, DefinedHandler]:
             for field, handler in zip(fields, _handlers_in(resource), strict=True):
                 for queue in handler.queues:
                     defined[queue, handler.name] = DefinedHandler(handler, resource, f"spec.{field}")
-        except ValueError as error:
+        except ValueError as error:  # `_handlers_in` has found an invalid handler.
             raise resource.error(f"spec.handlers: {error}") from None
     return defined
 
@@ -104,10 +104,12 @@ def reachable(bundle: Bundle, entry: Resource) -> list[Step]:
     """Return every step that a run of a template, a FlowRun or a scheduler can contain. Raises ManifestError."""
     template = template_of(bundle, entry)
     if template is not None:
-        return list(_steps_in(bundle, template, prefix="", item_prefix="", outer=()))
+        return list(_steps_in(bundle, template))
     # Without a template, this is a scheduler that adds a single job.
     job = entry.spec["jobTemplate"]
-    queue, job_name = _target(job, inline_target=(inline.scheduler_queue(entry.name), entry.name))
+    # A job that defines its own pod or request names no queue, so its queue and name derive from the scheduler's name.
+    inline_target = (inline.scheduler_queue(entry.name), entry.name)
+    queue, job_name = _target(job, inline_target)
     return [Step(path=job_name, target=(queue, job_name), resource=entry, field="spec.jobTemplate")]
 
 
@@ -128,7 +130,7 @@ def everything(bundle: Bundle) -> list[Step]:
 
 
 def _steps_in(
-    bundle: Bundle, template: Resource, prefix: str, item_prefix: str, outer: tuple[str, ...]
+    bundle: Bundle, template: Resource, prefix: str = "", item_prefix: str = "", outer: tuple[str, ...] = ()
 ) -> Iterator[Step]:
     """Yield a template's steps, including those of nested templates, or its nodes if it is a tree.
 
@@ -151,8 +153,10 @@ def _steps_in(
         if "template" in step:
             nested = bundle.template(step["template"]["name"], template, f"{field}.template.name")
             yield from _steps_in(bundle, nested, f"{path}.", f"{item_path}.", (*outer, template.name))
+    # A tree has nodes instead of steps. They cannot loop, so only the enclosing steps add indexes to their paths.
     for node in _nodes_in(template, prefix):
-        yield node._replace(item_path=item_prefix + node.path.removeprefix(prefix))
+        path_in_tree = node.path.removeprefix(prefix)
+        yield node._replace(item_path=item_prefix + path_in_tree)
 
 
 def _nodes_in(template: Resource, prefix: str) -> Iterator[Step]:

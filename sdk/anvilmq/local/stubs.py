@@ -133,6 +133,7 @@ class Stubs:
 
     def covers(self, step: Step) -> bool:
         """Return whether all of a step's jobs have a stub, which for a loop means every item."""
+        # These names have no specific loop index, so a stub for a single item, such as `load.3`, matches none of them.
         return self.find(*_names(step)) is not None
 
     def touches(self, step: Step) -> bool:

@@ -72,7 +72,7 @@ def _apply_run_limits(
 
 
 def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_template_service_pb2.FlowTemplate:
-    """Convert a FlowTemplate to a graph, or turn its flat list of nodes into a tree.
+    """Convert a FlowTemplate, which has either `steps` that form a graph, or a flat list of `nodes` that form a tree.
 
     Raises:
         ManifestError: Fields of the spec conflict, or the nodes do not form a tree with each parent listed before its
@@ -82,10 +82,7 @@ def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_t
         raise ManifestError("steps: cannot be combined with nodes; remove one of them")
     if not spec.nodes and not spec.steps:
         raise ManifestError("nodes: must contain at least the root node, unless the flow has steps")
-    workspace_size = spec.workspace.size if spec.workspace else ""
-    for used in specs.PARAMETER.findall(workspace_size):
-        if all(param.name != used for param in spec.params):
-            raise ManifestError(f"workspace.size: parameter {used!r} is not declared; add it to params")
+    _check_workspace_size(spec)
     message = flow_template_service_pb2.FlowTemplate(
         name=name, parameters=[_parameter(param, encode) for param in spec.params]
     )
@@ -110,6 +107,14 @@ def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_t
     else:
         _fill_tree(message.root, spec.nodes, encode)
     return message
+
+
+def _check_workspace_size(spec: specs.TemplateSpec) -> None:
+    """Raise ManifestError if the size of the workspace refers to an undeclared parameter."""
+    workspace_size = spec.workspace.size if spec.workspace else ""
+    for used in specs.PARAMETER.findall(workspace_size):
+        if all(param.name != used for param in spec.params):
+            raise ManifestError(f"workspace.size: parameter {used!r} is not declared; add it to params")
 
 
 def _graph(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> types_pb2.Graph:

@@ -139,42 +139,63 @@ def plan(spec: specs.TemplateSpec) -> Plan:
     A reference that the broker could not resolve stays as text with a warning, so it cannot invalidate the graph.
 
     Raises:
-        ManifestError: Such a reference is outside a variable's value, or `allowedNames` is invalid.
+        ManifestError: Such a reference is outside the value of an environment variable, or `allowedNames` is invalid.
     """
     _check_allowed_names(spec)
     steps = {step.name: step for step in spec.steps_by_field.values()}
     dependencies = {name: _dependencies(step) for name, step in steps.items()}
     loops = {name for name, step in steps.items() if step.for_each is not msgspec.UNSET}
     outline = Outline(steps, loops, {step.name for step in spec.finally_steps})
-    result = Plan(reserved={}, warnings=[], digests={})
+    reserved: dict[str, dict[str, str]] = {}
+    warnings: list[str] = []
+    digests: dict[str, str] = {}
     for field, step in spec.steps_by_field.items():
         if step.job is None or not step.job.has_handler:
             continue
-        form = "pod" if step.job.http is None else "http"
-        values: dict[str, str] = {}
-        handler = step.job.http or pod_defaults.merge(step.job.pod, spec.pod_defaults)
-        for slot in slots(handler, spec.allowed_names):
-            where = f"{field}.job.{form}{slot.field}"
-            result.warnings.extend(_misplaced(slot, where))
-            for reference in slot.flow_references:
-                problem = _obstacle(reference, step, spec, outline, dependencies)
-                if problem and slot.kind != "variable":
-                    raise specs.ManifestError(f"{where}: {reference} cannot be replaced, because {problem}")
-                if not problem:
-                    # Record the new dependency, so that a later reference cannot close a cycle.
-                    dependencies[step.name].update(grammar.steps_in(reference))
-                    result.warnings.extend(_inherited_skip(reference, step, spec, where))
-                elif not foreign_references.found_in(reference):
-                    result.warnings.append(f"{where}: {reference} stays as text, because {problem}")
-                # A second $ escapes the reference, so that the broker leaves it as text.
-                values[reference] = f"${reference}" if problem else reference
-        kept_as_text = [reference for reference, value in values.items() if value != reference]
-        has_replaced_references = len(kept_as_text) < len(values)
+        reserved_object, step_warnings = _plan_step(field, step, spec, outline, dependencies)
+        warnings += step_warnings
+        kept_as_text = [reference for reference, value in reserved_object.items() if value != reference]
+        has_replaced_references = len(kept_as_text) < len(reserved_object)
         if has_replaced_references:
-            result.reserved[step.name] = values
-        if form == "pod":
-            result.digests[step.name] = digest(kept_as_text)
-    return result._replace(warnings=list(dict.fromkeys(result.warnings)))
+            reserved[step.name] = reserved_object
+        if step.job.http is None:
+            # The runner compares this digest with the pod that it renders, to detect an edit during a run.
+            digests[step.name] = digest(kept_as_text)
+    return Plan(reserved=reserved, warnings=list(dict.fromkeys(warnings)), digests=digests)
+
+
+def _plan_step(
+    field: str, step: specs.Step, spec: specs.TemplateSpec, outline: Outline, dependencies: Mapping[str, set[str]]
+) -> tuple[dict[str, str], list[str]]:
+    """Return the reserved object for a step's pod or request, and the warnings about its references.
+
+    The object maps each reference to itself if the broker can resolve it, and otherwise to its escaped form `$$(...)`,
+    which the broker leaves as text. The steps that the resolvable references name are added to `dependencies`.
+
+    Raises:
+        ManifestError: A reference that cannot be resolved is outside the value of an environment variable.
+    """
+    assert step.job is not None
+    form = "pod" if step.job.http is None else "http"
+    reserved_object: dict[str, str] = {}
+    warnings: list[str] = []
+    handler = step.job.http or pod_defaults.merge(step.job.pod, spec.pod_defaults)
+    # A slot is a string in the pod or the request that may contain references.
+    for slot in slots(handler, spec.allowed_names):
+        where = f"{field}.job.{form}{slot.field}"
+        warnings.extend(_misplaced(slot, where))
+        for reference in slot.flow_references:
+            problem = _obstacle(reference, step, spec, outline, dependencies)
+            if problem and slot.kind != "variable":
+                raise specs.ManifestError(f"{where}: {reference} cannot be replaced, because {problem}")
+            if not problem:
+                # Record the new dependency, so that a later reference cannot close a cycle.
+                dependencies[step.name].update(grammar.steps_in(reference))
+                warnings.extend(_inherited_skip(reference, step, spec, where))
+            elif not foreign_references.found_in(reference):  # Argo and Tekton syntax gets a warning of its own.
+                warnings.append(f"{where}: {reference} stays as text, because {problem}")
+            reserved_object[reference] = f"${reference}" if problem else reference
+    return reserved_object, warnings
 
 
 def digest(references: Iterable[str]) -> str:
@@ -234,13 +255,17 @@ def _check_allowed_names(spec: specs.TemplateSpec) -> None:
 
 
 def _misplaced(slot: Slot, where: str) -> Iterator[str]:
-    """Warn of the references in one string of a pod or a request that cannot be replaced where they are written."""
+    """Warn of the references in one string of a pod or a request that cannot be replaced where they are written.
+
+    `slot` is that string, and `where` is its path. `slot.kind` names the kind of field, such as "variable" for the value
+    of an environment variable. It is empty if the field does not support references.
+    """
     if slot.kind == "image" and slot.references and not TAGGED_IMAGE.fullmatch(slot.text):
         yield f"{where}: only the tag or digest can be a reference, unless a FlowTemplate has allowedNames.images"
     if slot.kind == "variable" and re.search(r"(?<!\$)\$\(params\)", slot.text):
         yield f"{where}: $(params) stays as text; name one parameter, as in $(params.NAME)"
     if slot.kind:
-        return  # References work in this field.
+        return
     remedy = _GENERAL_REMEDY
     # A path inside a container has the form ("spec", "containers", INDEX, FIELD, ...).
     if slot.container and slot.path[3] in ("command", "args"):
@@ -307,12 +332,15 @@ def _obstacle(
     outline: Outline,
     dependencies: Mapping[str, set[str]],
 ) -> str:
-    """Return why the broker cannot resolve a reference for a step, with a remedy, or "" if it can."""
+    """Return why the broker cannot resolve a reference for a step, with a remedy, or "" if it can.
+
+    `outline` knows the template's steps, loops and clean-up steps. `dependencies` has the steps that each one waits for.
+    """
     assert step.job is not None
     name = reference.removeprefix("$(").removesuffix(")")
     if not is_valid(name):
         return f"it is not a valid reference; correct it, or write ${reference} for the text"
-    # `params.build.image` splits into `params.build` and ["image"]. Only a parameter has fields here.
+    # `params.build.image` splits into `params.build` and ["image"]. For other references, `fields` is empty.
     whole, fields = grammar.split_parameter(name)
     root, _, parameter = whole.partition(".")
     types = {param.name: param.type for param in spec.params}
@@ -326,6 +354,7 @@ def _obstacle(
     if parsed:
         has_item = step.name in outline.loops
         is_cleanup = step.name in outline.cleanups
+        # This finds, for example, an unknown step, or `$(item)` outside a loop.
         if obstacle := outline.obstacle(parsed, has_item=has_item, is_cleanup=is_cleanup):
             return _PROBLEMS[obstacle].format(parsed.step)
         # Referring to this step itself, or to one that depends on it, would form a cycle.

@@ -123,7 +123,8 @@ def _check_object(fields: dict[str, Any], schema: Schema, path: str) -> dict[str
         field_schema = known.get(name, schema.get("additionalProperties"))
         if field_schema is None:
             raise ManifestError(f"{path}.{name}: unknown field; {_suggestion(name, list(known))}")
-        if name == "data" and "dataJSON" in known:
+        is_job_payload = name == "data" and "dataJSON" in known  # Only a job has both of these fields.
+        if is_job_payload:
             _check_payload(value, f"{path}.data")
         # Null is a real value in free-form fields such as `data`, whose schema is empty.
         is_free_form = not field_schema
@@ -136,11 +137,12 @@ def _check_object(fields: dict[str, Any], schema: Schema, path: str) -> dict[str
 
 
 def _check_payload(value: Any, path: str) -> None:
+    """Raise ManifestError unless a job's `data` is a mapping or null. For a short string, the error shows the fix."""
     if value is None or isinstance(value, dict):
         return
     remedy = "write any other payload as JSON text in dataJSON"
     if isinstance(value, str) and len(value) <= _MAX_QUOTED_PAYLOAD:
-        escaped = json.dumps(value).replace("'", "''")
+        escaped = json.dumps(value).replace("'", "''")  # YAML doubles a quote inside single quotes.
         remedy += f", as in dataJSON: '{escaped}'"
     raise ManifestError(f"{path}: must be a mapping; {remedy}")
 

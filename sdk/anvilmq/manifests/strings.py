@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-_NUMBERED: Final = ("steps", "finally", "nodes", "params")
+_NUMBERED_LISTS: Final = ("steps", "finally", "nodes", "params")
 """The top-level lists of a spec whose items are identified by their position, as they are in errors."""
 
 
@@ -28,8 +28,8 @@ def with_fields(value: Any, field: str = "") -> Iterator[tuple[str, str]]:
 
 
 def _label(field: str, index: int, item: Any) -> object:
-    """Return the text between the brackets in a list item's path: its name, or else its index."""
-    if field in _NUMBERED:
+    """Return the name or the index that identifies an item of the list at `field`, as in `containers[main]`."""
+    if field in _NUMBERED_LISTS:
         return index  # Errors identify the items of these lists by position, even if they have names.
     if isinstance(item, dict):
         return item.get("name", index)

@@ -29,12 +29,19 @@ class Outline(NamedTuple):
 def outline(spec: Mapping[str, Any]) -> Outline:
     """Extract the workspace, the nested templates and the concurrency settings from a valid FlowTemplate spec."""
     steps = [*(spec.get("steps") or ()), *(spec.get("finally") or ())]
-    callers = [step for step in steps if step.get("template")]
+    template_steps = [step for step in steps if step.get("template")]
     concurrency = spec.get("concurrency") or {}
+    nested = []
+    calls = []
+    for step in template_steps:
+        name = step["template"]["name"]
+        is_loop = "forEach" in step
+        nested.append((name, is_loop))
+        calls.append((name, step["template"].get("params") or {}))
     return Outline(
         workspace=spec.get("workspace"),
-        nested=tuple((step["template"]["name"], "forEach" in step) for step in callers),
-        calls=tuple((step["template"]["name"], step["template"].get("params") or {}) for step in callers),
+        nested=tuple(nested),
+        calls=tuple(calls),
         slot_name=concurrency.get("name") or "",
         slot_key=concurrency.get("key") or "",
     )

@@ -18,6 +18,7 @@ MAX_VALUES: Final = 1_000_000
 MAX_DEPTH: Final = 200
 _SECRET: Final = re.compile(rb"kind[\"']?\s*:\s*[\"']?Secret\b")
 _TAG: Final = "tag:yaml.org,2002:"
+_NUMBER_TAG: Final = "!number"
 _NUMBER: Final = re.compile(
     r"[-+]?(0[xob][0-9a-f_]+|(\.\d[\d_]*|\d[\d_]*(\.[\d_]*)?)(e[-+]?\d+)?|\.inf|\.nan)$", re.IGNORECASE | re.ASCII
 )
@@ -99,14 +100,18 @@ class _Loader(yaml.SafeLoader):
     hides_keys = False
 
     def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
-        """Compose a mapping, turn its number and boolean keys into strings, and report its duplicate keys."""
-        # This runs before `<<` is expanded, so a key may still override a merged one.
+        """Compose a mapping, turn its number and boolean keys into strings, and report its duplicate keys.
+
+        A duplicate raises ValueError. If the caller has set `duplicates` to a list, a nested one adds a warning there
+        instead.
+        """
+        # Merges (`<<`) are expanded later, so a key that overrides a merged one does not count as a duplicate.
         node = super().compose_mapping_node(anchor)
         seen: set[str] = set()
         for index, (key, value) in enumerate(node.value):
             if not isinstance(key, yaml.ScalarNode):
                 continue
-            if key.tag in {"!number", f"{_TAG}bool"}:
+            if key.tag in {_NUMBER_TAG, f"{_TAG}bool"}:
                 # JSON keys are always strings.
                 text = json.dumps(self.construct_object(key)).strip('"')
                 key = yaml.ScalarNode(f"{_TAG}str", text, key.start_mark)
@@ -157,5 +162,5 @@ _Loader.yaml_implicit_resolvers = {
     first: [(tag, pattern) for tag, pattern in resolvers if tag.removeprefix(_TAG) in {"bool", "null", "merge"}]
     for first, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
 }
-_Loader.add_implicit_resolver("!number", _NUMBER, "-+.0123456789")
-_Loader.add_constructor("!number", _construct_number)
+_Loader.add_implicit_resolver(_NUMBER_TAG, _NUMBER, "-+.0123456789")
+_Loader.add_constructor(_NUMBER_TAG, _construct_number)

@@ -54,7 +54,7 @@ PAYLOAD_DIRECTORY: Final = "/var/run/anvilmq"
 
 _SLOT_HEADER: Final = re.compile(f"{SLOT_HEADER_PREFIX}([0-9a-f]{{{SLOT_DIGEST_LENGTH}}})")
 _PAYLOAD: Final = f"{GROUP}/payload"
-_ID: Final = re.compile(r"[0-9A-Za-z]{1,63}")
+_VALID_JOB_ID: Final = re.compile(r"[0-9A-Za-z]{1,63}")
 _SAMPLE_UID: Final = "00000000-0000-0000-0000-000000000000"
 _VOLUME: Final = "anvilmq-payload"
 _VERSION: Final = re.compile(r"(?a)(:\w[\w.-]{0,127})?(@sha256:[0-9a-f]{64}|@sha512:[0-9a-f]{128})?")
@@ -150,12 +150,13 @@ def relations(job_id: str, queue: str, group_id: str | None, scheduler: str | No
 def slot_labels(headers: Mapping[str, str]) -> dict[str, str]:
     """Return a label for each concurrency slot that a step's headers name.
 
-    The label's key contains the slot's digest, and its value is the ID of the run that holds the slot.
+    The label's key contains the slot's digest, and its value is the ID of the run that holds the slot. A header
+    whose value is not a job ID is ignored, because it might not be a valid label value.
     """
     labels = {}
     for name, holder in headers.items():
         match = _SLOT_HEADER.fullmatch(name)
-        if match and _ID.fullmatch(holder):
+        if match and _VALID_JOB_ID.fullmatch(holder):
             labels[f"{GROUP}/slot-{match[1]}"] = holder
     return labels
 
@@ -183,6 +184,7 @@ def job(
     """Render the Kubernetes Job for an attempt.
 
     The Job has no TTL yet. If it were deleted before its outcome was reported, the attempt would run again.
+    `replacement` counts the earlier Jobs of this attempt whose pods were disrupted, for example by an eviction.
 
     Raises:
         Malformed: The handler's template is invalid.
@@ -194,22 +196,18 @@ def job(
         # A step's payload also carries the values that the broker has resolved for the pod's references.
         text, reference_values = pod_references.detach(text)
     template = _template(pool, handler, text)
-    _fill(template, handler, text, reference_values)
+    _replace_references(template, handler, text, reference_values)
     _add_variables(template["spec"], variables)
     template["metadata"]["labels"] |= {**labels, **attempt.labels}
-    # Without a podFailurePolicy, a pod that is being deleted fails its Job whatever its exit code. The runner then
-    # decides whether to replace it.
+    # The Job gets no retries and no podFailurePolicy, so deleting its pod fails it, whatever the exit code. The runner
+    # then decides whether to create a replacement.
     spec: dict[str, Any] = {"backoffLimit": 0}
     if timeout_s:
         spec["activeDeadlineSeconds"] = timeout_s
     spec["template"] = template
     if handler.result_from:
         template["metadata"]["labels"][RESULT_FROM] = handler.result_from
-    owner = pool_owner(pool.name, pool.uid)
-    if handler.owner:
-        # The JobScheduler or FlowTemplate owns the Job in place of the pool, but is not its controller. An imported
-        # scheduler keeps its CronJob's name, and a CronJob deletes the finished Jobs of any controller with that name.
-        owner |= msgspec.structs.asdict(handler.owner) | {"controller": False, "blockOwnerDeletion": True}
+    owner = _owner_reference(pool, handler)
     metadata = {
         "name": attempt.job_name(handler.name, replacement),
         "namespace": pool.namespace,
@@ -219,6 +217,16 @@ def job(
     return {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}
 
 
+def _owner_reference(pool: Pool, handler: Handler) -> dict[str, Any]:
+    """Return a Job's owner, which is the JobScheduler or FlowTemplate that defines its handler, or else the pool."""
+    owner = pool_owner(pool.name, pool.uid)
+    if handler.owner:
+        # This owner must not be the controller. A scheduler that was imported from a CronJob has the same name, and a
+        # CronJob deletes the finished Jobs of any controller with its name, whatever that controller's kind.
+        owner |= msgspec.structs.asdict(handler.owner) | {"controller": False, "blockOwnerDeletion": True}
+    return owner
+
+
 def _add_variables(pod_spec: Mapping[str, Any], variables: Mapping[str, str]) -> None:
     """Add AnvilMQ's environment variables to each container. Only the first main container gets the result file."""
     common = {**variables, "ANVILMQ_PAYLOAD_FILE": f"{PAYLOAD_DIRECTORY}/payload"}
@@ -226,9 +234,9 @@ def _add_variables(pod_spec: Mapping[str, Any], variables: Mapping[str, str]) ->
         env = container.get("env") or []
         if container is pod_spec["containers"][0]:
             path = str(container.get("terminationMessagePath") or "/dev/termination-log")
-            env = parts.env({RESULT_FILE: _escape(path)}) + env
+            env = parts.env({RESULT_FILE: _escape_dollars(path)}) + env
         # These come first, so that the template's variables can refer to them.
-        container["env"] = parts.env({name: _escape(value) for name, value in common.items()}) + env
+        container["env"] = parts.env({name: _escape_dollars(value) for name, value in common.items()}) + env
 
 
 def _retention_labels(pool: Pool, handler: Handler) -> dict[str, str]:
@@ -236,6 +244,7 @@ def _retention_labels(pool: Pool, handler: Handler) -> dict[str, str]:
     history = handler.pod_history
     if history is None:
         return {TTL: str(handler.ttl_seconds_after_finished)}
+    # The numbers to keep apply per handler, so the runner groups finished Jobs by HANDLER_HASH.
     labels = {KEEP: f"{history.succeeded}-{history.failed}", HANDLER_HASH: parts.fingerprint([pool.name, handler.name])}
     if history.ttl_seconds is not None:
         labels[TTL] = str(history.ttl_seconds)
@@ -264,11 +273,13 @@ def has_sample_values(handler: Handler) -> bool:
     If so, an admission policy can deny that pod and still accept the real ones.
     """
     allowed = _allowed(handler)
+    # A slot is a string in the pod that may contain references.
     for slot in pod_references.slots(handler.pod, allowed):
-        if slot.kind == "name":
+        if slot.kind == "name":  # A run chooses this name, such as a Secret's, from a list in `allowedNames`.
             list_name = allowed_names.list_for(slot.path)
-            # The sample is a real name if it is an entry of `allowedNames`, and not made from a wildcard.
-            if allowed_names.sample(list_name, allowed) not in allowed[list_name]:
+            sample = allowed_names.sample(list_name, allowed)
+            # A sample that is not literally in the list was made up to match a wildcard.
+            if sample not in allowed[list_name]:
                 return True
         elif slot.kind in _FORMATS:
             return True  # This is an image tag, a resource quantity, or the key of a Secret or a ConfigMap.
@@ -312,6 +323,7 @@ def _as_text(payload: bytes) -> str:
 
 
 def _is_step(handler: Handler) -> bool:
+    """Return whether a handler is defined by a step of a FlowTemplate."""
     return handler.owner is not None and handler.owner.kind == FLOW_TEMPLATE
 
 
@@ -328,7 +340,9 @@ def unreplaced(handler: Handler, payload: bytes) -> list[str]:
     )
 
 
-def _fill(template: dict[str, Any], handler: Handler, payload: str, values: Mapping[str, msgspec.Raw] | None) -> None:
+def _replace_references(
+    template: dict[str, Any], handler: Handler, payload: str, values: Mapping[str, msgspec.Raw] | None
+) -> None:
     """Replace the references in a pod. `values` are those in the job's reserved object, if it has one."""
     for slot in (slot for slot in pod_references.slots(template, _allowed(handler)) if slot.kind):
         subject = f"variable {slot.holder.get('name')}" if slot.kind == "variable" else f"{slot.kind} {slot.text}"
@@ -403,7 +417,7 @@ def _substituted(
             return value
         if "\0" in value:
             raise PayloadUnusable(f"{match[0]} contains a NUL character, which a variable cannot hold; remove it")
-        return _escape(value)
+        return _escape_dollars(value)
 
     return variable | {"value": pod_references.REFERENCE.sub(replace, variable["value"])}
 
@@ -424,6 +438,6 @@ def _unquoted(value: msgspec.Raw) -> str:
     return msgspec.json.decode(text, type=str) if text.startswith('"') else text
 
 
-def _escape(value: str) -> str:
+def _escape_dollars(value: str) -> str:
     """Keep Kubernetes from expanding $(NAME) in a value."""
     return value.replace("$", "$$")

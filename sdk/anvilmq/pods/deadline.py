@@ -33,13 +33,16 @@ class Deadline:
         self._wall_ms = wall_ms
 
     def resume(self, stored: types_pb2.Job) -> None:
-        """Restore the deadline that an earlier attempt started, unless a user has retried the job since then."""
+        """Restore the deadline that an earlier attempt started, unless a user has retried the job since then.
+
+        `stored` is the broker's record of the job. Each manual retry changes its `starts_before_retry`.
+        """
         if self.limit_s is None:
             return
         progress = self._notes.progress
-        if progress.starts_before_retry != stored.starts_before_retry:
-            # A manual retry changes this counter, and gives the job its full time again.
-            progress.started_at_ms = 0
+        was_retried_manually = progress.starts_before_retry != stored.starts_before_retry
+        if was_retried_manually:
+            progress.started_at_ms = 0  # The job gets its full time again.
             progress.starts_before_retry = stored.starts_before_retry
         if progress.started_at_ms:
             self.start()
@@ -72,8 +75,9 @@ class Deadline:
         elif self.limit_s:
             # The deadline has not started yet, so the first pod gets the whole limit.
             ends_s.append(now_s + self.limit_s)
-        if self._job.deadline is not None:
-            ends_s.append(self._job.deadline.timestamp())
+        attempt_times_out_at = self._job.deadline
+        if attempt_times_out_at is not None:
+            ends_s.append(attempt_times_out_at.timestamp())
         if not ends_s:
             return None
         return max(1, math.ceil(min(ends_s) - now_s))
@@ -90,6 +94,7 @@ class Deadline:
     def final_error(self, error: HandlerFailed, backoff: types_pb2.Backoff) -> HandlerFailed:
         """Return the error to report, which is permanent if the next attempt could not start in time."""
         assert self.at_s is not None
+        # Kubernetes can stop a Job slightly early, so treat the last moments before the deadline as already used.
         left_s = self.at_s - self._now_s() - _EARLY_STOP_S
         if self._shortest_delay_s(backoff) < left_s:
             return error

@@ -30,9 +30,17 @@ def render(
     store_labels: Mapping[str, str],
     replacement: int = 0,
 ) -> dict[str, Any]:
-    """Render the Job, without its workspace. Raises HandlerFailed."""
+    """Render the Kubernetes Job for an attempt, without its workspace volume. Raises HandlerFailed.
+
+    Args:
+        nodes: The path from the flow's root down to the job, if it is part of a flow.
+        notes: Receives warnings for the job's log.
+        store_labels: Labels that identify the broker's database, so that a Job from before a restore can be recognized.
+        replacement: The number of earlier Jobs of this attempt whose pods were disrupted, for example by an eviction.
+    """
     _check_references(handler, job, payload, notes)
-    # A template's handler is named TEMPLATE/STEP. Prefer that to the node's key, which is only an index in a loop.
+    # A job whose pod is defined in a template is named TEMPLATE/STEP. Take the step's name from there, because the
+    # `node_key` of a loop's item is only its index.
     step = job.name.partition("/")[2] if handler.owner else job.node_key
     labels = {
         **attempt.relations(job.id, job.queue, job.group_id, job.scheduler),
@@ -62,15 +70,16 @@ def _check_references(handler: Handler, job: Job, payload: bytes, notes: Notes) 
     """Warn of each reference in the pod that this run has no value for, and that therefore stays as text.
 
     Raises:
-        HandlerFailed: These references have changed since the run started, so the step was edited.
+        HandlerFailed: They differ from those that stayed as text when the run started. This means that an edit of the
+            step has changed its references, which only a new run can resolve.
     """
-    as_text = attempt.unreplaced(handler, payload)
+    unresolved = attempt.unreplaced(handler, payload)
     # The header has a digest of the references that stayed as text when the run started. Older releases did not set it.
     original_digest = job.headers.get(pod_references.TEXT_HEADER)
-    if as_text and original_digest is not None and original_digest != pod_references.digest(as_text):
-        problem = f"the step was edited, and this run has no value for {', '.join(as_text)}"
+    if unresolved and original_digest is not None and original_digest != pod_references.digest(unresolved):
+        problem = f"the step was edited, and this run has no value for {', '.join(unresolved)}"
         raise HandlerFailed(f"{problem}; start a new run", permanent=True)
-    for reference in as_text:
+    for reference in unresolved:
         notes.warn(
             f"{reference} stays as text, because this run has no value for it; "
             "check the FlowTemplate's status.warnings, and start a new run"

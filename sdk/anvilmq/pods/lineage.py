@@ -17,18 +17,23 @@ Lineage = Sequence[GetFlowResponse]
 
 
 class Reader(Protocol):
-    """Makes a call, or returns the result of one with the same key that started after `since`."""
+    """A cache for calls to the broker, which lets the steps of a flow share their reads."""
 
     async def __call__(
         self, key: Hashable, call: Callable[[], Awaitable[GetFlowResponse]], *, since: float | None
-    ) -> GetFlowResponse: ...
+    ) -> GetFlowResponse:
+        """Return the result of `call`, or of an earlier call with the same key that started after the time `since`.
+
+        If `since` is None, a new call is required.
+        """
+        ...
 
 
 async def fetch(app: Anvil, read: Reader, flow_id: str, job_id: str, since: float | None = None) -> Lineage:
     """Return the nodes from a flow's root down to the job `job_id`. Raises AnvilError.
 
-    If a node is missing or the token cannot read it, only the nodes below it are returned. `read` may reuse the result
-    of a call that started after `since`.
+    If a node is missing or the token cannot read it, only the nodes below it are returned. `read` is a cache, which may
+    reuse a response that was requested after the time `since`. None requires new responses.
     """
     nodes: list[GetFlowResponse] = []
     with contextlib.suppress(errors.PermissionDenied, errors.NotFound):
@@ -37,9 +42,10 @@ async def fetch(app: Anvil, read: Reader, flow_id: str, job_id: str, since: floa
             # An older broker ignores node_only, so the depth also limits the response.
             request = GetFlowRequest(job_id=job_id, depth=1, include_source=is_root, node_only=True)
             call = partial(app.client.call, GetFlowResponse, request)
-            # Reading the root's source can take a scan of the flow. Nothing that a step needs from the root changes,
-            # so a result of any age will do, unless the root is the job that was asked for.
-            accepts_any_age = is_root and bool(nodes)
+            # The root's source (its template and parameters) can be slow to read. A step needs only fields of the root
+            # that never change, so a cached root of any age will do, unless the root itself was asked for.
+            is_ancestor = bool(nodes)
+            accepts_any_age = is_root and is_ancestor
             node = await read(("node", job_id), call, since=-math.inf if accepts_any_age else since)
             nodes.insert(0, node)
             parent_ids = node.root.job.parent_ids

@@ -43,7 +43,8 @@ def warn_of_killed_processes(pod: Live, notes: Notes) -> None:
 def from_message(job: Job, pod: Live, container: str, source: str | None) -> object:
     """Return the result in a container's termination message. Raises Unusable.
 
-    `source` is the handler's `resultFrom`.
+    `source` is the handler's `resultFrom`. With "Fields", the message has NAME=TEXT or NAME:=JSON lines, which become an
+    object. Otherwise the whole message is the result, as JSON if it is valid JSON, or else as text.
     """
     message = _termination_message(pod, container)
     if source == "Fields":
@@ -59,7 +60,8 @@ def from_last_line(notes: Notes, pod: Live, line: bytes, longest_earlier: int, s
     `longest_earlier` is the length of the longest line before it, and `source` is the handler's `resultFrom`.
     """
     name = pod["metadata"]["name"]
-    # The runtime stores a long line in chunks. After a full chunk, the last line may be only the rest of that line.
+    # The container runtime logs a long line in chunks, and output on standard error can land between them. If an earlier
+    # line fills a chunk, what looks like the last line may therefore be only the end of a longer one.
     may_be_split = longest_earlier >= _chunk_bytes(pod)
     result = _parse(name, line, may_be_split, as_text=source == "LastLineText")
     if not line:
@@ -112,14 +114,15 @@ def _chunk_bytes(pod: Live) -> int:
 def _parse(pod: str, line: bytes, may_be_split: bool, *, as_text: bool) -> msgspec.Raw:
     """Return the last line of a pod's log as JSON. Raises Unusable.
 
-    With `as_text`, the line becomes a JSON string. Otherwise it must be valid JSON already.
+    With `as_text`, the line becomes a JSON string. Otherwise it must be valid JSON already. `may_be_split` means that
+    the line could be only the end of a longer one, which the container runtime logged in pieces.
     """
     subject = f"the last line of pod {pod}, {quote(line)},"
     too_long = f"{subject} exceeds {MAX_RESULT_BYTES:,} bytes as JSON; {STORE_ELSEWHERE}"
     if len(line) > MAX_RESULT_BYTES:
         raise Unusable(too_long)
     if as_text and may_be_split:
-        # Unlike JSON, text does not show that its beginning is missing.
+        # JSON without its beginning would fail to parse below, but incomplete text would go unnoticed.
         raise Unusable(f"{subject} may be the end of a long line that standard error interrupted; use LastLine")
     try:
         data = msgspec.json.encode(line.decode()) if as_text else line

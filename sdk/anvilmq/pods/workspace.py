@@ -1,4 +1,4 @@
-"""Mounts the claim that the pods of a flow or a private node share."""
+"""Mounts a workspace, which is a PersistentVolumeClaim that the pods of a flow or of one nested run share."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ def has_expired(node: types_pb2.Job, keep_failed_s: int, now_ms: int) -> bool:
 def mount(pod: Mapping[str, Any], scope_id: str, path: str, *, is_shared: bool) -> None:
     """Mount a workspace's claim at `path` in each container of a rendered pod.
 
-    Unless the claim is shared between nodes, also require the pod to run on the same node as the claim's other pods.
+    `scope_id` is the ID of the flow or nested run that owns the claim. `is_shared` means that the claim is ReadWriteMany.
+    If it is not, also require the pod to run on the same Kubernetes node as the claim's other pods.
 
     Raises:
         Malformed: The pod needs that rule, but already has a required podAffinity.

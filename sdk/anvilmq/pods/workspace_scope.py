@@ -69,7 +69,8 @@ async def find(
             template_name = node.root.step.template
             parameters_json = job.data
             progress = parse_progress(job.progress_json)
-            # A run that has already used a claim keeps it, even if `private` has been edited since then.
+            # A nested run's progress records the volume claim that it has used, and the ID of the claim's owner unless
+            # that is the root. The run keeps that claim, even if `private` has been edited since then.
             if not scope_id and progress.workspace:
                 scope_id = progress.scope or flow_id
         else:
@@ -90,7 +91,8 @@ def _declaration(handler: Handler, node_id: str, template: Live, parameters_json
     spec = resources.parse(template["spec"], TemplateSpec)
     workspace = spec.workspace
     if handler.owner and handler.owner.name == template["metadata"]["name"]:
-        # The template may have been edited, whereas its handler has the revision that the run is pinned to.
+        # This template defines the step's handler, which has a copy of the workspace from the revision that the run uses.
+        # Prefer that copy, because the live template may have been edited since.
         workspace = handler.workspace
     if workspace is None:
         return None

@@ -82,6 +82,7 @@ class HttpHandler:
                 data=request_parts.body_for(job, self._method, payload),
                 headers=request_parts.headers_for(job, self._method, self._headers()),
                 allow_redirects=False,
+                # A secret URL can change between attempts, so its proxy cannot be chosen in advance.
                 proxy=proxy_for(url) if is_secret else self._proxy,
             )
             async with request as response:
@@ -93,20 +94,29 @@ class HttpHandler:
         except (aiohttp.ClientError, OSError, ValueError) as error:
             cause = type(error).__name__ if is_secret else _cause(error)
             raise HandlerFailed(f"{self._label} failed: {cause}") from None
-        status = response.status
-        if 200 <= status < 300:
+        if 200 <= response.status < 300:
             return body.result(job)
+        raise await self._error_for_response(job, response, body, secret_url=url if is_secret else None)
+
+    async def _error_for_response(
+        self, job: Job, response: aiohttp.ClientResponse, body: ResultBuffer, secret_url: str | None
+    ) -> HandlerFailed | Release:
+        """Return the exception to raise for a response that is not 2xx. Any `secret_url` is removed from its message.
+
+        A 429 releases the job with a delay, which does not use up an attempt. Any other status fails the attempt.
+        """
+        status = response.status
         detail = "redirects are not followed" if 300 <= status < 400 else body.data[:2_000].decode(errors="replace")
-        if is_secret:
-            detail = _redact_url(detail, url)
+        if secret_url is not None:
+            detail = _redact_url(detail, secret_url)
         message = with_detail(f"{self._label} returned {status} {response.reason or ''}".rstrip(), detail)
         after_ms = _retry_after_ms(response.headers)
         if status == 429:
-            raise Release(message, delay=await self._slow_down(job, after_ms))
+            return Release(message, delay=await self._slow_down(job, after_ms))
         # These statuses are usually permanent, but a Retry-After header shows that the server expects another try.
         invites_retry = status in (403, 409, 413) and after_ms is not None
         is_temporary = status in self._retried or invites_retry
-        raise HandlerFailed(message, permanent=not is_temporary, after_ms=after_ms if is_temporary else None)
+        return HandlerFailed(message, permanent=not is_temporary, after_ms=after_ms if is_temporary else None)
 
     async def _slow_down(self, job: Job, after_ms: int | None) -> timedelta:
         """Hold the job's queue, and return the job's own delay."""

@@ -139,7 +139,7 @@ class Backfill:
     def request(self, run: BackfillRun) -> pb.TriggerSchedulerRequest:
         """Return the request that starts a run, or finds it if an earlier backfill has started it."""
         tick_ms = run_times.unix_ms(run.tick_at)
-        # The broker finds recent manual runs by sorting their keys, so the time comes first.
+        # The key must start with the time, because the broker lists a scheduler's latest manual runs by sorting on it.
         key = f"{time_text.iso(tick_ms)}/backfill/{self._run_key}"
         return pb.TriggerSchedulerRequest(name=self._scheduler, run_key=key, tick_at_ms=tick_ms)
 

@@ -23,7 +23,8 @@ async def check_retry(admin: Admin, job_id: str, *, retry_from: str) -> None:
     Args:
         admin: The connection to the broker.
         job_id: The step to retry from.
-        retry_from: The words that come before another step's name in the remedy.
+        retry_from: How the error tells the user to retry from another step, such as "use --from". That step's path is
+            appended.
     """
     await check(admin, RetryJobRequest(job_id=job_id), retry_from=retry_from)
 
@@ -31,12 +32,11 @@ async def check_retry(admin: Admin, job_id: str, *, retry_from: str) -> None:
 async def check(admin: Admin, request: RetryFlowRequest | RetryJobRequest, *, retry_from: str) -> None:
     """Raise FailedPrecondition if a retry repeats some, but not all, of the steps that used a deleted workspace.
 
-    The repeated steps would lack the files of the others. The error suggests a step to retry from, after the words in
-    `retry_from`.
+    The repeated steps would lack the files of the others. The error suggests a better step to retry from, by appending
+    its path to `retry_from`, which is a phrase such as "use --from".
     """
     is_job = isinstance(request, RetryJobRequest)
     target = request.job_id if isinstance(request, RetryJobRequest) else request.flow_id
-    # The retry must not depend on these reads, which an old broker or a limited token may refuse.
     try:
         repeated = await _completed_steps_in_plan(admin, request)
         if repeated is None and not is_job:
@@ -46,22 +46,30 @@ async def check(admin: Admin, request: RetryFlowRequest | RetryJobRequest, *, re
         root = (await admin.get_flow(flow_steps.whole_flow(target))).root
         users_by_workspace = await _deleted_workspaces(admin, root)
     except errors.CallError:
-        return
+        return  # An old broker or a limited token may refuse these reads, which must not block the retry.
     steps = list(flow_steps.descendants(root))
     step = next((step for step in steps if step.job.job_id == target), None)
     if repeated is None:
         repeated = _guess_repeated(root, [*step.parents, step.name]) if step else set()
+    # `users` has the IDs of the jobs that used one deleted workspace.
     partly_repeated = [users for users in users_by_workspace if users & repeated and users - repeated]
     if not partly_repeated:
         return
-    needed = set[str]().union(*partly_repeated)
-    # Suggest the last step whose retry would repeat all of those jobs, and so recreate the files.
-    sufficient = (other for other in reversed(steps) if needed <= _guess_repeated(root, [*other.parents, other.name]))
-    suggested = next(sufficient, None)
+    suggested = _last_step_that_repeats(set[str]().union(*partly_repeated), root, steps)
     subject = f"the retry of {step.path!r}" if step else "the retry"
     problem = f"{subject} needs files from a workspace that was deleted when its run succeeded"
     remedy = f"start a new run, or {retry_from} {suggested.path}" if suggested else "start a new run"
     raise errors.FailedPrecondition(f"{problem}; {remedy}")
+
+
+def _last_step_that_repeats(
+    job_ids: set[str], root: FlowTree, steps: list[flow_steps.FlowStep]
+) -> flow_steps.FlowStep | None:
+    """Return the last of a flow's steps whose retry would repeat all of these jobs, and so recreate their files."""
+    for step in reversed(steps):
+        if job_ids <= _guess_repeated(root, [*step.parents, step.name]):
+            return step
+    return None
 
 
 async def _completed_steps_in_plan(admin: Admin, request: RetryFlowRequest | RetryJobRequest) -> set[str] | None:
@@ -72,8 +80,9 @@ async def _completed_steps_in_plan(admin: Admin, request: RetryFlowRequest | Ret
         return None
     if plan.truncated:
         return None
-    # The root has no path, and a step that the retry marks as done does not run.
-    return {step.job_id for step in plan.steps if step.path and not step.done and retry_plans.has_completed(step)}
+    # Leave out the root, which has no path, and the steps that the retry marks as done instead of running them.
+    steps_to_run = [step for step in plan.steps if step.path and not step.done]
+    return {step.job_id for step in steps_to_run if retry_plans.has_completed(step)}
 
 
 async def _deleted_workspaces(admin: Admin, root: FlowTree) -> list[set[str]]:
@@ -89,9 +98,11 @@ async def _deleted_workspaces(admin: Admin, root: FlowTree) -> list[set[str]]:
     async for page in paging.all_pages(request, lambda: admin.list_jobs(request)):
         for job in page.jobs:
             completed.add(job.job_id)
-            if not job.jobless:
-                # A job without a workspace gets the owner "", which the last line leaves out.
-                users[pod_progress.workspace_owner(job.progress_json, flow_id)].add(job.job_id)
+            if job.jobless:
+                continue  # A graph, a loop or an approval runs no handler, so it writes no files.
+            # A job without a workspace gets the owner "", which is never in `completed`.
+            owner_id = pod_progress.workspace_owner(job.progress_json, flow_id)
+            users[owner_id].add(job.job_id)
     return [jobs for owner, jobs in users.items() if owner in completed]
 
 

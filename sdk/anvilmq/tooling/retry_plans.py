@@ -34,7 +34,10 @@ def set_done(request: RetryFlowRequest, steps: Sequence[str]) -> None:
 
 
 def steps_to_run(plan: PlanRetryResponse) -> list[PlannedStep]:
-    """Return the steps that will run, without the graphs and loops that only contain other steps of the plan."""
+    """Return the steps that will run, without the graphs and loops that only contain other steps of the plan.
+
+    A step with `done` set is left out too, because the retry records it as completed without running it.
+    """
     # A path such as "each.2" shows that the step "each" contains another. A jobless step has no handler of its own.
     containers = {step.path.rpartition(".")[0] for step in plan.steps}
     return [step for step in plan.steps if not step.done and not (step.jobless and step.path in containers)]

@@ -32,7 +32,7 @@ def to_request_ms(at: date | None, time_zone: str) -> int:
     if not isinstance(at, date):
         raise InvalidOption("at", f"must be a date or a datetime, got {type(at).__name__}")
     try:
-        _zone("time_zone", time_zone)
+        _zone("time_zone", time_zone)  # This only checks that the zone exists.
     except InvalidOption:
         # If this machine has zone data, the name is wrong. If it has none, continue, because a time with a UTC offset
         # needs no zone, and `to_ms` reports the missing data for any other.
@@ -90,7 +90,11 @@ def to_ms(option: str, moment: date, zone_name: str) -> int:
 
 
 def _zone(option: str, name: str) -> tzinfo:
-    """Return the named IANA time zone, or UTC for "". Raises InvalidOption for `option` if it is unknown here."""
+    """Return the named IANA time zone, or UTC for "".
+
+    Raises:
+        InvalidOption: This machine has no data for the zone. The error blames the argument that `option` names.
+    """
     if name in {"", "UTC", "Etc/UTC"}:
         return UTC
     try:

@@ -14,13 +14,14 @@ from anvilmq.manifests.pitfalls import image_versions, literals, skips
 def of_template(spec: Mapping[str, Any]) -> list[str]:
     """Return the warnings for the spec of a valid FlowTemplate. Each starts with the path of a field."""
     parsed = msgspec.convert(spec, specs.TemplateSpec)
-    plan = pod_references.plan(parsed)
+    reference_plan = pod_references.plan(parsed)  # This decides which references in the pods are replaced.
+    pod_references_by_step = reference_plan.reserved
     warnings = [
-        *skips.warnings(parsed, plan.reserved),
+        *skips.warnings(parsed, pod_references_by_step),
         *image_versions.warnings(parsed),
         *foreign_references.warnings(spec),
         *literals.warnings(parsed),
-        *plan.warnings,
+        *reference_plan.warnings,
     ]
     return list(dict.fromkeys(warnings))
 

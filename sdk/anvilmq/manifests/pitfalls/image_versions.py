@@ -14,7 +14,11 @@ _REAL_LIMIT: Final = "make the whole image a reference, and list each tag or dig
 
 
 def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
-    """Yield a warning wherever a run can choose an image version that `allowedNames.images` appears to forbid."""
+    """Yield a warning wherever a run can choose an image version that `allowedNames.images` appears to forbid.
+
+    The list is not checked for an image such as `app:$(params.tag)`, whose repository is fixed. Where it is checked, an
+    entry with a wildcard in its tag still allows any digest.
+    """
     entries = spec.allowed_names.get("images")
     if not entries:
         return
@@ -23,6 +27,7 @@ def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
         if step.job is None or step.job.pod is None:
             continue
         pod = pod_defaults.merge(step.job.pod, spec.pod_defaults)
+        # A slot is a string in the pod that may contain references.
         for slot in pod_references.slots(pod, spec.allowed_names):
             if allowed_names.list_for(slot.path) != "images" or not slot.references:
                 continue

@@ -13,10 +13,14 @@ _MAX_VISITS: Final = 1_000
 
 
 def warnings(outer: Outline, templates: Mapping[str, Outline]) -> list[str]:
-    """Return a warning for each nested template, at any depth, that needs the slot of the outer run."""
+    """Return a warning for each nested template, at any depth, that needs the slot of the outer run.
+
+    Two templates use the same slot if both their `concurrency.name` and their `concurrency.key` are equal.
+    """
     if not outer.slot_name:
         return []
-    names = {name for name, key in _nested_keys(outer, templates) if key == outer.slot_key}
+    with_same_slot_name = _nested_keys(outer, templates)
+    names = {name for name, key in with_same_slot_name if key == outer.slot_key}
     return [
         f"{WARNING_PREFIX}the nested template {name} needs the slot that this template's run holds, so its step always "
         "fails; remove concurrency from one of the two templates, or give them different names"

@@ -13,7 +13,7 @@ from anvilmq_common.references import Reference
 def warnings(spec: specs.TemplateSpec, pod_values: Mapping[str, Mapping[str, str]]) -> Iterator[str]:
     """Warn of the steps that a missing result would skip unexpectedly.
 
-    `pod_values` has the references in each step's pod, by the step's name.
+    `pod_values` maps a step's name to a mapping whose values are the references in its pod.
     """
     links = {step.name: _links(step, pod_values.get(step.name)) for step in spec.steps_by_field.values()}
     yield from _bypassed_steps(spec, links)
@@ -30,7 +30,10 @@ def warnings(spec: specs.TemplateSpec, pod_values: Mapping[str, Mapping[str, str
 
 
 def _bypassed_steps(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links]) -> Iterator[str]:
-    """Warn if the failure of an optional step skips a step that reads its result, while a later step still runs."""
+    """Warn if the failure of an optional step skips a step that reads its result, while a later step still runs.
+
+    `links` has each step's dependencies by its name. Their `required` field names the steps whose results it needs.
+    """
     ordinary = [links[step.name] for step in spec.steps]  # This omits the clean-up steps.
     optional_steps = {step.name for step in spec.steps if step.optional}
     for index, reader in enumerate(ordinary):
@@ -85,7 +88,10 @@ def _links(step: specs.Step, pod_values: Mapping[str, str] | None) -> bypasses.L
 
 
 def _input_references(step: specs.Step, pod_values: Mapping[str, str] | None) -> list[Reference]:
-    """Return the references to other steps in a step's data, template parameters, `forEach` and pod."""
+    """Return the references to other steps in a step's data, template parameters, `forEach` and pod.
+
+    The values of `pod_values` are the references in the step's pod. It is None if the broker resolves none of them.
+    """
     data = pod_references.data_of(step.job) if step.job else None
     params = step.template.params if step.template else None
     return _references_in([data, params, step.for_each, pod_values])
