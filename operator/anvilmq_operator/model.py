@@ -390,7 +390,8 @@ def effective(spec: BrokerSpec, defaults: BrokerDefaults, image: str, operator_n
     storage = spec.storage
     fallback = defaults.storage
     image = spec.image or default_image(defaults, image)
-    # Never pull the chart's default image without a digest. It is not published, so someone else could own the name.
+    # The chart's default image is not published, so anyone could upload one under its name. It must therefore already
+    # be on the node, unless a digest ("@sha256:...") fixes its contents.
     is_local = image.partition(":")[0] == "anvilmq/broker" and "@" not in image
     return EffectiveBroker(
         spec=spec,

@@ -86,6 +86,7 @@ class PoolController:
         state = self._state(resource, deployment)
         ctx.queue.add(model.Key(DEMAND, key.namespace, key.name), self._poll_s(state.spec))
         await self._read_demand(state)
+        # If the demand could not be read, `state.reading` is a Verdict that says why.
         problem = state.reading if isinstance(state.reading, Verdict) else None
         waiting_for = ""
         try:
@@ -110,7 +111,8 @@ class PoolController:
         status = pool_status.build(resource, deployment, state.demand, problem, waiting_for, ctx.clock.wall_ms())
         await ctx.write_status(resource, status)
         self._measure()
-        # A pod's failure does not change its Deployment, so no watch event reports it.
+        # Until the pool is ready and rolled out, check it again with backoff. No watch event would report a pod's
+        # failure, because that does not change the Deployment.
         is_settled = conditions.is_true(status, Condition.READY) and deployment and rollout.is_complete(deployment)
         if is_settled:
             self._backoff.forget(str(key))
@@ -166,7 +168,8 @@ class PoolController:
             state.reading = Verdict(reason, message)
             return
         if state.spec.replicas.is_fixed and state.spec.handlers and state.pool.is_managed(state.spec.handlers):
-            # The operator's own pool does not scale, and its demand would take a call per scheduler and template.
+            # This is the operator's own pool, which runs the handlers of schedulers and templates. Its size is fixed, so
+            # its demand is not worth one call for each of their queues.
             state.reading = None
             return
 

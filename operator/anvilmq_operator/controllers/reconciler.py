@@ -51,7 +51,8 @@ class Reconciler:
         """Update the cache from a watch event, and queue the resources that need reconciling."""
         if kind in model.WORKLOADS:
             # A StatefulSet or Deployment has changed, so queue the Broker or WorkerPool that owns it.
-            if resource.key.name in (NAME, DASHBOARD):
+            belongs_to_broker = resource.key.name in (NAME, DASHBOARD)
+            if belongs_to_broker:
                 self._ctx.queue.add(broker_key(resource.key.namespace))
             elif POOL_LABEL in resource.labels and model.WORKER_POOL in self._ctx.settings.kinds:
                 self._ctx.queue.add(model.Key(model.WORKER_POOL, resource.key.namespace, resource.labels[POOL_LABEL]))
@@ -164,13 +165,16 @@ class Reconciler:
                 await self._remove(key)
 
     async def _remove(self, key: model.Key) -> None:
-        """Clean up after a deleted resource in the broker: cancel a FlowRun's flow, or remove a definition."""
+        """Clean up after a deleted resource in the broker: cancel a FlowRun's flow, or remove a definition.
+
+        `key` is the work queue's key for the removal, which differs from the key of the deleted resource.
+        """
         removal = self._ctx.registry.removals.get(key)
         if removal is not None:
             # Wait for any in-flight upsert, which could otherwise recreate the definition.
             async with self._lock(removal.resource.key):
                 if removal.resource.key.kind == model.FLOW_RUN:
-                    # After an error, the work queue repeats this.
+                    # If this raises, the removal stays in the registry, and the work queue retries it.
                     await run_controller.cancel_deleted(self._ctx, removal.resource)
                     del self._ctx.registry.removals[key]
                 else:

@@ -117,7 +117,7 @@ class Registry:
         self.stored: dict[model.Key, Stored | None] = {}
         """The broker's copy of each resource, as fetched by a resync. None means that the broker has no copy."""
         self.sent: set[model.Key] = set()
-        """The definitions that this process has sent since their broker became ready and their templates changed."""
+        """The definitions that this process has sent. One is removed if its broker goes down or its template changes."""
         self.flows: dict[model.Key, PollResult] = {}
         self.finished_runs: dict[model.Key, str] = {}
         """The ID of each scheduler's latest run, if it is known to have finished."""
@@ -174,16 +174,17 @@ class Registry:
     def may_be_outdated(self, key: model.Key) -> bool:
         """Return whether an applied definition must be sent to the broker again, although its spec has not changed.
 
-        That is done once after the operator or broker starts, and after each change of a template that it uses.
+        This applies to one that has `$(...)` references, which an earlier release may have ignored, or that uses a
+        template, which it may no longer match. It is sent once after each start of the operator or broker, and after
+        each change of the template.
         """
         entry = self.entries[key]
         if entry.template:
             template = self.templates.get((key.namespace, entry.template))
             if template is None or not template.hash:
                 return False  # Wait until the scheduler's template has been applied.
-        # An earlier release may have ignored its `$(...)` references, or it may no longer match a template that it uses.
-        can_change = entry.has_references or entry.uses_templates
-        return can_change and entry.synced and not entry.paused and key not in self.sent
+        needs_recheck = entry.has_references or entry.uses_templates
+        return needs_recheck and entry.synced and not entry.paused and key not in self.sent
 
     def dry_run(self, key: model.Key) -> DryRun:
         """Return the result of the last dry run of a resource's pods, or an empty result if there has been none."""
@@ -224,12 +225,14 @@ class Registry:
             return stored
         # The handlers belong to the scheduler's template if it has one, and otherwise to the scheduler itself.
         owner = model.Key(model.FLOW_TEMPLATE, key.namespace, entry.template) if entry.template else key
-        denial = self.dry_run(owner).denial
+        owner_entry = self.entries.get(owner, entry)
+        denial = self.dry_run(owner).denial  # Why Kubernetes refused a dry run of the handlers' pods, if it did.
+        # The operator's own pool runs the handlers.
         pool = self.entries.get(model.Key(model.WORKER_POOL, key.namespace, MANAGED_POOL))
         hazard = None
         if denial:
             hazard = verdicts.Verdict(Reason.POD_REFUSED, denial)
-        elif pool and pool.reason == Reason.WORKER_FAILED and self.entries.get(owner, entry).has_handlers:
+        elif pool and pool.reason == Reason.WORKER_FAILED and owner_entry.has_handlers:
             hazard = blockers.no_runner(pool.message)
         elif stored.next_tick_ms and key.name in self.active_cronjobs.get(key.namespace, ()):
             message = f"CronJob {key.name} is active too, so the work may run twice; suspend or delete it"
@@ -292,7 +295,10 @@ class Registry:
         return names
 
     def slots_of(self, namespace: str, template: str) -> set[tuple[str, str]]:
-        """Return the IDs of the concurrency limits that apply to a template's runs, including those of nested templates."""
+        """Return the IDs of the concurrency limits of a template and of the templates that it nests.
+
+        A template's `slots` is the ID of its limit, or None if it has none. Templates that share a limit have equal IDs.
+        """
         views = (self.templates.get((namespace, name)) for name in self.inner_templates(namespace, template))
         return {one.slots for one in views if one is not None and one.slots is not None}
 
@@ -307,7 +313,8 @@ class Registry:
         if own is None:
             return False
         if own.awaits_nested:
-            # It is sent again as soon as those have been applied.
+            # The broker lacked a template that this one nests. This one is sent again once all of those are applied, so
+            # each must either be applied already (it has a `hash`), or be awaiting the broker's decision.
             return all(one is not None and (one.hash or one.is_undecided) for one in nested)
         return own.is_undecided
 

@@ -23,7 +23,7 @@ from anvilmq_operator.plan.view import BrokerState
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, types_pb2
 
 _UNFINISHED: Final = [f"JOB_STATE_{state}" for state in ("WAITING", "DELAYED", "ACTIVE", "WAITING_CHILDREN")]
-_WITH_JOBS: Final = (flow_service_pb2.STEP_KIND_JOB, flow_service_pb2.STEP_KIND_FOR_EACH)
+_KINDS_THAT_RUN_JOBS: Final = (flow_service_pb2.STEP_KIND_JOB, flow_service_pb2.STEP_KIND_FOR_EACH)
 
 _log = structlog.get_logger("anvilmq.operator")
 
@@ -49,8 +49,9 @@ class RemovedHandlers:
         if queue in self._registry.pooled_queues(namespace) or (broker and broker.state is BrokerState.MISSING):
             return True
         try:
-            # This is read first, because a deleted resource can get new runs for as long as the broker has its copy.
-            can_get_runs = await self._is_orphan_stored(namespace, owner)
+            # While the broker has a deleted resource's definition, it can start new runs, so the clean-up must be
+            # repeated. Check before cancelling, or a run that starts between the two would be missed.
+            can_get_runs = await self._is_deleted_but_still_in_broker(namespace, owner)
             if owner["kind"] == model.FLOW_TEMPLATE:
                 await self._fail_runs(namespace, owner, job_name="")  # An empty name selects every step.
             else:
@@ -70,7 +71,7 @@ class RemovedHandlers:
         except errors.AnvilError as error:
             _log.info("removal_failed", queue=queue, error=str(error))
 
-    async def _is_orphan_stored(self, namespace: str, owner: Mapping[str, str]) -> bool:
+    async def _is_deleted_but_still_in_broker(self, namespace: str, owner: Mapping[str, str]) -> bool:
         """Return whether the broker still has the definition of a resource that was deleted."""
         if model.Key(owner["kind"], namespace, owner["name"]) in self._registry.entries:
             return False
@@ -100,37 +101,35 @@ class RemovedHandlers:
             item["metadata"]["name"]: item["spec"] async for item in self._kube.list(model.FLOW_TEMPLATE, namespace)
         }
         is_deleted = template not in specs
-        users = _with_outer_templates(template, specs)
+        affected_templates = _with_outer_templates(template, specs)
 
         def needs_handler(node: flow_service_pb2.FlowTree) -> bool:
+            """Return whether a step can never run, because it needs a removed handler or a deleted template."""
             if node.step.template:
-                # A nested template that has not started yet cannot run if it is, or nests, the deleted one.
-                return is_deleted and node.step.template in users and not node.children
+                # The step runs a nested template, and has no children until it starts. It cannot start if that template
+                # is the deleted one, or nests it.
+                return is_deleted and node.step.template in affected_templates and not node.children
             return (
-                node.step.kind in _WITH_JOBS
+                node.step.kind in _KINDS_THAT_RUN_JOBS
                 and node.step.queue == queue
                 and job_name in ("", prefix + node.job.node_key)
             )
 
         # A loop or a nested template has no jobs until it starts, so only its flow shows that it needs the handler.
-        async for root in self._unfinished_flows(namespace, users):
-            steps = [(node, is_cleanup) for node, is_cleanup in _unfinished_nodes(root) if needs_handler(node)]
+        async for root in self._unfinished_flows(namespace, affected_templates):
+            lost_steps = [(node, is_cleanup) for node, is_cleanup in _unfinished_nodes(root) if needs_handler(node)]
             if is_deleted:
-                # Cancel these before `steps`. After a crash, they can be found again only while `steps` are unfinished.
+                # First free the run's concurrency slots. The steps that keep them are found through the unfinished lost
+                # steps, so in the opposite order a crash in between would leave them behind.
                 for node in await self._find_steps_keeping_slots(namespace, root, needs_handler):
                     await self._cancel_step(namespace, node.job.job_id, reason)
             # Go backwards. Clean-up steps are listed last, and cancelling the other steps first would start them.
-            for node, _ in reversed(steps):
+            for node, _ in reversed(lost_steps):
                 await self._cancel_step(namespace, node.job.job_id, reason)
-            if names := [node.job.node_key for node, is_cleanup in steps if is_cleanup]:
-                key = model.Key(model.FLOW_TEMPLATE, namespace, template)
-                message = f"flow {root.job.job_id} lost its clean-up ({', '.join(names)}); clean up after it yourself"
-                # The template may be gone, so build a stand-in with only the identity that an Event needs.
-                subject = model.Resource(
-                    key, owner["uid"], generation=0, deleting=True, annotations={}, labels={}, spec={}, status={}
-                )
-                await self._events.post(subject, "CleanupPrevented", message, warning=True)
-        # This finds the steps of other flows, such as those that a durable handler has called.
+            if names := [node.job.node_key for node, is_cleanup in lost_steps if is_cleanup]:
+                await self._warn_of_lost_cleanup(namespace, owner, root.job.job_id, names)
+
+        # Finally, cancel the handler's jobs in any other flow, such as steps that a durable handler has called.
         wanted = job_service_pb2.JobFilter(queue=queue, name=job_name, search=prefix, states=_UNFINISHED)
         request = job_service_pb2.ListJobsRequest(filter=wanted, page_size=PAGE, skip_total=True)
         fetch = partial(self._brokers.call, namespace, "ListJobs", lambda admin: admin.list_jobs(request))
@@ -138,19 +137,32 @@ class RemovedHandlers:
             for job in (job for job in page.jobs if job.name.startswith(prefix)):
                 await self._cancel_step(namespace, job.job_id, reason)
 
+    async def _warn_of_lost_cleanup(
+        self, namespace: str, owner: Mapping[str, str], flow_id: str, step_names: list[str]
+    ) -> None:
+        """Post an Event on the template `owner`, saying that these clean-up steps of a flow will not run."""
+        key = model.Key(model.FLOW_TEMPLATE, namespace, owner["name"])
+        message = f"flow {flow_id} lost its clean-up ({', '.join(step_names)}); clean up after it yourself"
+        # The template may be gone, so build a stand-in with only the identity that an Event needs.
+        subject = model.Resource(
+            key, owner["uid"], generation=0, deleting=True, annotations={}, labels={}, spec={}, status={}
+        )
+        await self._events.post(subject, "CleanupPrevented", message, warning=True)
+
     async def _find_steps_keeping_slots(
         self, namespace: str, root: flow_service_pb2.FlowTree, is_lost: Callable[[flow_service_pb2.FlowTree], bool]
     ) -> list[flow_service_pb2.FlowTree]:
         """Return the extra steps to cancel so that runs which have lost a handler give up their concurrency slots.
 
-        `is_lost` says whether a step's handler is gone. The other steps of its graph, such as a pending approval, could
-        keep the run and its slot forever. Clean-up steps are left out.
+        `is_lost` says whether a step's handler is gone. Its sibling steps, such as a pending approval, could keep the
+        run and its slot forever. So this returns the unfinished siblings, last first, except for clean-up steps.
         """
         doomed: list[flow_service_pb2.FlowTree] = []
         for graph in (root, *(node for node, _ in _unfinished_nodes(root))):
             steps = [step for step in graph.children if not step.job.finished_at_ms]
             others = [step for step in steps if not (is_lost(step) or step.step.cleanup)]
-            # A lost step's headers show whether the graph needs a slot. Nested templates are checked as graphs.
+            # Ask any lost step's job whether its run has a concurrency limit. Skip a step that is a nested template,
+            # because this loop visits it as a `graph` of its own.
             lost = next((step for step in steps if is_lost(step) and not step.step.template), None)
             if others and lost is not None and await self._needs_slot(namespace, lost.job.job_id):
                 doomed += reversed(others)

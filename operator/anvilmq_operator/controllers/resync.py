@@ -91,7 +91,10 @@ class Resync:
             await asyncio.sleep(AUDIT_S)
 
     async def sync_namespace(self, namespace: str) -> None:
-        """Compare a namespace's resources with its broker, and queue those that differ. Raises KubeError."""
+        """Queue a namespace's Broker and pools, and the resources that its broker lacks or has in another state.
+
+        Raises KubeError.
+        """
         ctx = self._ctx
         broker = ctx.registry.brokers.get(namespace)
         if broker is None or broker.state is BrokerState.MISSING:
@@ -104,19 +107,25 @@ class Resync:
             ctx.queue.add(model.Key(HANDLERS, namespace, ""))
         waiting = [entry for entry in ctx.registry.of(namespace) if _is_waiting(entry)]
         if broker.state is not BrokerState.READY:
-            self._report_outage(namespace)
+            self._queue_schedulers_to_show_outage(namespace)
             # Skip resources whose status already reports the broker's state.
             self._enqueue(entry for entry in waiting if entry.reason not in _waiting_reasons(broker.state))
             return
         self._enqueue(entry for entry in waiting if entry.key.kind == model.FLOW_RUN)
         await self._find_active_cronjobs(namespace)
+        await self._compare_definitions(namespace)
+
+    async def _compare_definitions(self, namespace: str) -> None:
+        """Queue the definitions that differ from the broker's copies, and clean up copies whose resource is gone."""
+        ctx = self._ctx
         before = {entry.key: entry for entry in ctx.registry.of(namespace, *model.DEFINITIONS)}
         try:
             listed = await self._list(namespace)
         except errors.AnvilError as error:
             ctx.log.info("round_failed", namespace=namespace, error=str(error))
             return
-        can_inspect = True  # After one failed call, the remaining definitions are compared without their blockers.
+        # Finding out what blocks a scheduler's run takes another call to the broker. Stop trying after one has failed.
+        can_inspect = True
         pooled = ctx.registry.pooled_queues(namespace)
         for key, entry in before.items():
             # If a Queue is recreated with another queueName, the broker has two entries for it. Sort the current one
@@ -151,7 +160,7 @@ class Resync:
         """Queue the schedulers whose health has changed. Other changes wait for the next resync."""
         ctx, broker = self._ctx, self._ctx.registry.brokers.get(namespace)
         if broker is None or broker.state is not BrokerState.READY:
-            self._report_outage(namespace)
+            self._queue_schedulers_to_show_outage(namespace)
             return
         entries = [entry for entry in ctx.registry.of(namespace, model.JOB_SCHEDULER) if not entry.paused]
         pooled = ctx.registry.pooled_queues(namespace)
@@ -160,6 +169,7 @@ class Resync:
             for entry in entries:
                 for item in listed.get(entry.key, ()):
                     stored = await self._with_blocker(entry.key, stored_of(item, pooled), pooled)
+                    # If the cache entry was replaced during the calls above, `stored` may be stale.
                     if ctx.registry.entries.get(entry.key) is entry and has_new_health(entry, stored):
                         self._queue_with_stored(entry, stored)
         except errors.AnvilError as error:
@@ -174,7 +184,7 @@ class Resync:
                 active = {item["metadata"]["name"] async for item in cronjobs if not item["spec"].get("suspend")}
                 registry.active_cronjobs[namespace] = active
 
-    def _report_outage(self, namespace: str) -> None:
+    def _queue_schedulers_to_show_outage(self, namespace: str) -> None:
         """Queue the schedulers whose status does not yet show the effect of a broker that is down."""
         now_ms, broker = self._ctx.clock.wall_ms(), self._ctx.registry.brokers.get(namespace)
         for entry in self._ctx.registry.of(namespace, model.JOB_SCHEDULER):
@@ -200,12 +210,15 @@ class Resync:
         return msgspec.structs.replace(stored, blocker=blocker, slot_wait=slot_wait)
 
     def _queue_with_stored(self, entry: Entry, stored: Stored | None) -> None:
-        """Queue a resource, and keep the broker's copy for its reconciliation. Mere status updates are rate-limited."""
+        """Queue a resource, and keep the broker's copy of it, `stored`, for its reconciliation.
+
+        If only its status needs updating, it is delayed to the next free time slot, which spaces out status writes.
+        """
         registry, queue = self._ctx.registry, self._ctx.queue
         registry.stored[entry.key] = stored
         if entry.synced and not has_drifted(entry, stored):
-            # A queued resource already has a time reserved for its status write. Reserving another on every resync
-            # would make the delays grow forever.
+            # Each call of `_slot_s` takes a slot, and pushes the next one further out. A queued resource must not take
+            # another on every resync, or the delays would grow forever.
             if not queue.is_queued(entry.key):
                 queue.add(entry.key, self._slot_s())
         else:
@@ -224,7 +237,8 @@ class Resync:
     async def _list(self, namespace: str) -> dict[model.Key, list[system_service_pb2.Definition]]:
         """Return the broker's operator-managed definitions, grouped by the resource that owns them. Raises AnvilError.
 
-        This includes those of any Helm release of the operator. It also passes their failed runs on to the notices.
+        `owner.manager` names the installation of the operator that applied a definition, and any installation counts.
+        As a side effect, this tells the notices (alerts) about each definition's failed runs.
         """
         stored: dict[model.Key, list[system_service_pb2.Definition]] = {}
         for item in await self._ctx.brokers.definitions(namespace, owner_namespace=namespace):
@@ -329,7 +343,7 @@ class Resync:
         telemetry, now = self._ctx.telemetry, self._ctx.clock.monotonic_ms()
         for kind in self._ctx.settings.kinds:
             telemetry.watch_age_seconds.labels(kind).set((now - self._last_alive_ms[kind]) / 1_000)
-        counts: dict[tuple[str, str], int] = defaultdict(int)
+        counts: dict[tuple[str, str], int] = defaultdict(int)  # By kind, and by readiness as "true" or "false".
         for entry in self._ctx.registry.entries.values():
             counts[entry.key.kind, str(entry.synced).lower()] += 1
         telemetry.lost_nodes.clear()

@@ -49,7 +49,7 @@ async def adopt(ctx: Context, template: model.Resource, spec_hashes: Collection[
         old_uid = metadata["labels"][_TEMPLATE_UID]
         live = await ctx.kube.find(REVISION, key.namespace, metadata["name"])
         if old_uid == template.uid or not live:
-            continue
+            continue  # It already has the right name, or has just been deleted.
         # Handlers are named TEMPLATE/STEP, so any one of them shows which template the revision belongs to.
         if not live["data"]["handlers"][0]["name"].startswith(f"{key.name}/"):
             continue
@@ -78,8 +78,10 @@ async def sweep(ctx: Context, template: model.Resource, status: dict[str, Any]) 
         stored = await ctx.brokers.template(key.namespace, key.name)
         status = definition.with_run_counts(status, stored.runs.outdated, stored.runs.uncounted)
         if model.WORKER_POOL in ctx.settings.kinds:
+            # Keep the current revision and those with runs, or none if the operator is set not to run handlers.
             needed = {stored.owner.spec_hash, *stored.runs.outdated_spec_hashes}
             await _keep_only(ctx, template, needed if ctx.settings.runs_handlers else set())
+        # Uncounted runs are those that do not count toward the template's concurrency limit. The status shows them too.
         if not stored.runs.outdated and not stored.runs.uncounted:
             return status
     except errors.NotFound:

@@ -52,39 +52,20 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
                 status["warnings"] = polled.warnings
         await _write(ctx, current, status)
         return
-    broker = await ctx.broker(key.namespace)
-    name = current.spec["templateRef"]["name"]
-    if not (plan.flow_id(current) or plan.is_finished(current)):
-        # Runs that share a concurrency limit are submitted in order, so all of the waiting ones must be known.
-        await ctx.run_line.complete(key.namespace)
-    # A finished run gets an empty view. Its template may be gone, and each lookup would then cost an API request.
-    template = TemplateView(name) if plan.is_finished(current) else await ctx.template(key.namespace, name)
-    step = plan.decide(current, broker, template, ctx.clock.wall_ms())
-    if step.submit and (earlier := ctx.run_line.find_ahead(key)):
-        step = plan.Step(status=plan.behind(current, earlier, ctx.clock.wall_ms()))
-    if step.needs_broker:
-        ctx.needs_broker(key.namespace)
-    if step.recheck_ms is not None:
-        ctx.queue.add(key, (step.recheck_ms - ctx.clock.wall_ms()) / 1_000)
-    is_first_reconciliation = "conditions" not in current.status
-    if is_first_reconciliation and plan.may_run_previous_release(current, template):
-        message = (
-            f"this hook is created before FlowTemplate {template.name} is updated, so it can run the previous release; "
-            "make the template a hook too, and set its spec.version and this run's spec.templateRef.version"
-        )
-        await ctx.events.post(current, "UnversionedHook", message, warning=True)
+    step = await _prepare_step(ctx, key, current)
     if step.status is not None:
         try:
             written = await _write(ctx, current, step.status)
         except KubeError as error:
+            # A run whose status may not be written cannot be submitted, so later runs need not wait behind it.
             ctx.run_line.note_rejection(key, is_denied=error.is_denied)
             raise
         current = msgspec.structs.replace(current, status=step.status)
         if not written:
-            return
+            return  # The FlowRun was deleted or replaced.
     if step.submit:
         await _submit(ctx, current)
-    elif not current.is_paused or step.expires_ms is not None:
+    elif not current.is_paused or step.expires_ms is not None:  # A finished run's TTL applies even during a pause.
         await _record_and_expire(ctx, current, step.expires_ms)
 
 
@@ -98,7 +79,7 @@ async def finalize(ctx: Context, resource: model.Resource) -> None:
             if live is None or live.uid != resource.uid:
                 return
             resource = live
-            if not plan.needs_cancellation(resource) or await _can_skip_cancellation(ctx, resource):
+            if not plan.needs_cancellation(resource) or await _has_no_flow_or_no_broker(ctx, resource):
                 return
             flow_id = flow_id or await _cancel(ctx, resource)
             if not flow_id or (cleaning := await _follow_cleanup(ctx, resource, flow_id)) is None:
@@ -126,14 +107,44 @@ async def finalize(ctx: Context, resource: model.Resource) -> None:
 
 async def cancel_deleted(ctx: Context, resource: model.Resource) -> None:
     """Cancel the flow of a FlowRun that was deleted without a finalizer. Raises AnvilError or KubeError."""
-    if await _can_skip_cancellation(ctx, resource):
+    if await _has_no_flow_or_no_broker(ctx, resource):
         return
     # A flow that the status shows as finished may have been retried since.
-    if not plan.is_finished(resource) or await _has_new_outcome(ctx, resource):
+    if not plan.is_finished(resource) or await _was_retried_since_poll(ctx, resource):
         await _cancel(ctx, resource)
 
 
-async def _can_skip_cancellation(ctx: Context, resource: model.Resource) -> bool:
+async def _prepare_step(ctx: Context, key: model.Key, resource: model.Resource) -> plan.Step:
+    """Decide on a FlowRun's next action, and queue the default Broker or the later check that it needs.
+
+    The caller writes the step's status and submits the run.
+    """
+    broker = await ctx.broker(key.namespace)
+    name = resource.spec["templateRef"]["name"]
+    if not (plan.flow_id(resource) or plan.is_finished(resource)):
+        # Runs that share a concurrency limit are submitted in order, so all of the waiting ones must be known.
+        await ctx.run_line.complete(key.namespace)
+    # A finished run gets an empty view. Its template may be gone, and each lookup would then cost an API request.
+    template = TemplateView(name) if plan.is_finished(resource) else await ctx.template(key.namespace, name)
+    step = plan.decide(resource, broker, template, ctx.clock.wall_ms())
+    if step.submit and (earlier := ctx.run_line.find_ahead(key)):
+        step = plan.Step(status=plan.behind(resource, earlier, ctx.clock.wall_ms()))
+    if step.needs_broker:
+        ctx.needs_broker(key.namespace)
+    if step.recheck_ms is not None:
+        ctx.queue.add(key, (step.recheck_ms - ctx.clock.wall_ms()) / 1_000)
+    # Argo CD and Helm create an early hook before the ordinary resources of its release, such as its template.
+    is_first_reconciliation = "conditions" not in resource.status
+    if is_first_reconciliation and plan.may_run_previous_release(resource, template):
+        message = (
+            f"this hook is created before FlowTemplate {template.name} is updated, so it can run the previous release; "
+            "make the template a hook too, and set its spec.version and this run's spec.templateRef.version"
+        )
+        await ctx.events.post(resource, "UnversionedHook", message, warning=True)
+    return step
+
+
+async def _has_no_flow_or_no_broker(ctx: Context, resource: model.Resource) -> bool:
     """Return whether there is no flow to cancel, or no running broker to cancel it."""
     if not plan.flow_id(resource) and "submitTime" not in resource.status:
         return True
@@ -179,7 +190,7 @@ async def _follow_cleanup(ctx: Context, resource: model.Resource, flow_id: str) 
     return msgspec.structs.replace(resource, status=status)
 
 
-async def _has_new_outcome(ctx: Context, resource: model.Resource) -> bool:
+async def _was_retried_since_poll(ctx: Context, resource: model.Resource) -> bool:
     """Return whether a finished flow has been retried since the last poll. Raises AnvilError."""
     if not plan.can_be_retried(resource):
         return False
@@ -210,7 +221,7 @@ async def _submit(ctx: Context, resource: model.Resource) -> None:
     except errors.AnvilError as error:
         verdict = verdicts.from_error(error)
         if verdict.reason in (Reason.BROKER_NOT_READY, Reason.TEMPLATE_NOT_READY):
-            ctx.retry_resync(resource.key.namespace)
+            ctx.retry_resync(resource.key.namespace)  # An early resync of the namespace queues this run again.
         # If only this template is the problem, the runs of other templates need not wait behind this one.
         ctx.run_line.note_rejection(resource.key, is_rejected=verdict.reason is Reason.TEMPLATE_NOT_READY)
         status = plan.rejected(resource, verdict, ctx.clock.wall_ms())
@@ -268,7 +279,8 @@ async def _expire(ctx: Context, resource: model.Resource, expires_ms: int) -> bo
             )
             await ctx.events.post(resource, "TTLIgnored", message)
         return False
-    if (await ctx.broker(resource.key.namespace)).state is BrokerState.READY and await _has_new_outcome(ctx, resource):
+    broker = await ctx.broker(resource.key.namespace)
+    if broker.state is BrokerState.READY and await _was_retried_since_poll(ctx, resource):
         return False  # The next poll updates the status, which restarts the TTL.
     await ctx.kube.delete(resource.key.kind, resource.key.namespace, resource.key.name, resource.uid)
     return True

@@ -22,7 +22,7 @@ class _Pending:
 
     Attributes:
         arrival: Its place among the watch events, or 0 if it was listed or has had to wait.
-        may_exist: Whether a submission has begun, after which its template no longer matters.
+        has_begun_submission: Whether its flow may already exist, in which case its template no longer matters.
         is_rejected: Whether its last submission was rejected for a reason that other templates do not share.
         is_denied: Whether the operator may not write its status, and so cannot submit it.
     """
@@ -33,7 +33,7 @@ class _Pending:
     template: str
     version: str
     arrival: int = 0
-    may_exist: bool = False
+    has_begun_submission: bool = False
     is_rejected: bool = False
     is_denied: bool = False
 
@@ -49,6 +49,9 @@ class RunLine:
 
     Runs *compete* if they share a concurrency limit. Each run waits for the nearest competitor ahead of it, and is
     called its *follower*. It is *woken*, or queued for reconciliation, when it may no longer have to wait.
+
+    Runs that were created in the same second are ordered by their *arrival number*, which counts watch events and is
+    kept only in memory, and then by name.
     """
 
     def __init__(self, kube: Kube, registry: Registry, wake: Callable[[model.Key], None]) -> None:
@@ -73,10 +76,11 @@ class RunLine:
             version = reference.get("version", "")
             line[key.name] = _Pending(key, resource.uid, resource.created, reference["name"], version)
         pending = line[key.name]
-        pending.may_exist = "submitTime" in resource.status
+        pending.has_begun_submission = "submitTime" in resource.status
         reason = conditions.reason_of(resource.status, Condition.SUCCEEDED)
-        # Runs that have had to wait lose their arrival numbers, so that their order survives a restart of the operator.
-        if reason == Reason.TEMPLATE_NOT_READY:
+        # A restart of the operator loses the arrival numbers, which could reorder runs in the middle of a long wait. So
+        # runs that have to wait give up their numbers now.
+        if reason == Reason.TEMPLATE_NOT_READY:  # This covers the run itself and those that arrived before it.
             self._forget_arrivals(key.namespace, up_to=pending.arrival)
         elif reason in WAITING:  # The broker is unavailable, which delays every run.
             self._forget_arrivals(key.namespace, up_to=math.inf)
@@ -168,7 +172,7 @@ class RunLine:
             self._wake(key)
 
     def _forget_arrivals(self, namespace: str, up_to: float) -> None:
-        """Reset the arrival numbers up to `up_to` to 0, so that those runs are ordered by creation time and name.
+        """Clear the arrival numbers that are at most `up_to`, so that those runs are ordered by creation time and name.
 
         That is also the order that they would have after a restart of the operator.
         """
@@ -179,14 +183,15 @@ class RunLine:
 
     def _holds_up(self, earlier: _Pending, later: _Pending) -> bool:
         """Return whether `later` must wait for `earlier`. It need not wait for a run that cannot be submitted."""
-        # A rejection concerns one template, so the runs of that same template keep their order.
-        if earlier.is_denied or (earlier.is_rejected and earlier.template != later.template):
-            return False
+        if earlier.is_denied:
+            return False  # The operator may not write its status, and so cannot submit it.
+        if earlier.is_rejected and earlier.template != later.template:
+            return False  # The broker said that its template is not ready, which does not affect other templates.
         return self._can_start(earlier)
 
     def _can_start(self, pending: _Pending) -> bool:
         """Return whether a run can be submitted, now or as soon as the operator has applied an edit of its template."""
-        if pending.may_exist:
+        if pending.has_begun_submission:
             return True
         template = self._registry.templates.get((pending.key.namespace, pending.template))
         if template is None:

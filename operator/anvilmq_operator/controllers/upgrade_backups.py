@@ -30,7 +30,7 @@ class _Backup:
     is_calling: bool = False
 
     def is_for(self, pending: ImageChange) -> bool:
-        """Return whether this backup was requested for a change, which has no outcome yet."""
+        """Return whether this backup was requested for `pending`, ignoring any outcome that it has had since."""
         return replace(self.change, backup="", message="") == pending
 
 

@@ -80,10 +80,11 @@ class Upgrades:
             followed = _from_status(broker)
             self._followed[namespace] = followed
         followed.member = _with_spec_and_health(broker, followed.member)
+        # A blocked Broker, whose last reconciliation could not proceed, is marked as absent too.
         if followed.is_blocked or _is_absent(broker):
             followed.member = upgrade.set_aside(followed.member)
         if broker.is_paused:
-            self._abandon_backup(followed)
+            self._abandon_backup(followed)  # The backup could be stale by the time the pause ends.
 
     def observe(self, broker: model.Resource) -> None:
         """Record a Broker's state. If it has changed, queue the Brokers whose upgrade that affects."""
@@ -144,29 +145,29 @@ class Upgrades:
         """
         namespace = observed.broker.key.namespace
         now_ms = self._clock.wall_ms()
-        if followed := self._followed.get(namespace):
-            followed.is_blocked = False
-        self.load(observed.broker)
-        followed = self._followed[namespace]
-        current = image_changes.current_image(observed)
-        is_healthy = followed.member.is_healthy and observed.serves
-        has_new_volume = image_changes.has_new_volume(followed.changes, observed)
-        member = replace(followed.member, image=current, is_healthy=is_healthy, has_new_volume=has_new_volume)
-        followed.member = member
+        followed = self._refresh(observed)
+        member = followed.member
 
-        state = self._progress()
-        decision = upgrade.decide(member, state, self._policy, now_ms, is_running=is_running)
-        is_bystander = namespace in state.bystanders and not member.was_pinned
+        progress = self._progress()
+        decision = upgrade.decide(member, progress, self._policy, now_ms, is_running=is_running)
+        # If the user has just removed spec.image, that edit takes effect at once, even for a bystander.
+        is_bystander = namespace in progress.bystanders and not member.was_pinned
         if is_bystander and image_changes.is_restarting(observed, spec, now_ms):
             # A broker that is down cannot be backed up. This one should be back soon, so keep its image for now.
-            decision = upgrade.Decision(current, member.turn)
+            decision = upgrade.Decision(member.image, member.turn)
+
+        # The Broker keeps its current image until the backup has an outcome.
         is_backing_up = self._advance_backup(followed, observed, spec, decision.image)
         turn = decision.turn if is_backing_up else upgrade.after_backup(decision.turn, self._policy, now_ms)
         followed.member = replace(member, turn=turn)
-        if followed.member != member or upgrade.is_waiting(member, self._policy):
-            state = self._queue_affected()
-        condition = upgrade.condition(followed.member, decision.image, state, self._policy, is_backing_up=is_backing_up)
-        return Step(current if is_backing_up else decision.image, condition, is_backing_up)
+
+        has_turn_changed = followed.member != member
+        if has_turn_changed or upgrade.is_waiting(member, self._policy):
+            progress = self._queue_affected()  # Other Brokers may be able to start now.
+        condition = upgrade.condition(
+            followed.member, decision.image, progress, self._policy, is_backing_up=is_backing_up
+        )
+        return Step(member.image if is_backing_up else decision.image, condition, is_backing_up)
 
     def note_image(self, namespace: str, image: str) -> None:
         """Record the image that a Broker's workload has at the end of a reconciliation."""
@@ -196,6 +197,21 @@ class Upgrades:
                 telemetry.upgrades.labels(namespace, "upgrading").set(1)
             elif upgrade.is_waiting(followed.member, self._policy):
                 telemetry.upgrades.labels(namespace, "waiting").set(1)
+
+    def _refresh(self, observed: Observed) -> _Followed:
+        """Update a Broker's state from the live objects that its reconciliation has read, and return that state."""
+        namespace = observed.broker.key.namespace
+        if followed := self._followed.get(namespace):
+            followed.is_blocked = False  # The Broker can be reconciled again, so undo `set_blocked`.
+        self.load(observed.broker)
+        followed = self._followed[namespace]
+        followed.member = replace(
+            followed.member,
+            image=image_changes.current_image(observed),
+            is_healthy=followed.member.is_healthy and observed.serves,
+            has_new_volume=image_changes.has_new_volume(followed.changes, observed),
+        )
+        return followed
 
     def _advance_backup(self, followed: _Followed, observed: Observed, spec: model.BrokerSpec, image: str) -> bool:
         """Record a change to `image` if there is one, and request its backup. Return True while that is pending."""
@@ -235,7 +251,7 @@ class Upgrades:
             # Every waiting Broker shows in its UpToDate condition whether the upgrade has stopped.
             affected |= {name for name, one in self._followed.items() if upgrade.is_waiting(one.member, self._policy)}
         if before.is_proof_awaited and not state.is_proof_awaited:
-            # Their turns can succeed now.
+            # A Broker on a replaced volume may not succeed while others wait for the first success. Now it may.
             affected |= {name for name, one in self._followed.items() if one.member.has_new_volume}
         for namespace in affected:
             self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
@@ -250,8 +266,8 @@ def _from_status(broker: model.Resource) -> _Followed:
     if turn is not None and turn.image != image and changes:
         latest = changes[0]
         if latest.applied and latest.image != image:
-            # The image changed without a record, so the turn is obsolete. An older operator does that after
-            # `helm rollback`.
+            # Neither the turn nor the history names the Broker's actual image, so the turn is obsolete. This happens
+            # after `helm rollback` to an older operator, which changes the image without updating these records.
             turn = None
     return _Followed(broker.uid, Member(broker.key.namespace, image, turn=turn), changes)
 

@@ -169,8 +169,9 @@ def recorded_verdict(job: Live) -> HandlerFailed | None:
 def is_failure_due(job: Live, job_pods: Sequence[Live]) -> bool:
     """Return whether the pod failure that is saved on the Job should be reported now.
 
-    The runner normally waits until Kubernetes has ended the Job. But Kubernetes overlooks a pod that fails just as its
-    Job is suspended, and starts another one. So the runner waits only while the failed pod is the Job's only pod.
+    Normally, it is reported once Kubernetes has marked the Job as finished. But if a pod fails just as its Job is
+    suspended, Kubernetes overlooks the failure and starts another pod. So it is also reported as soon as the failed
+    pod is being deleted, or is no longer the Job's only pod.
     """
     if recorded_failure(job) is None:
         return False

@@ -72,10 +72,11 @@ def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, n
         result.pop(name, None)
     if node := _node_holding_volume(observed, now_ms):
         result["lostNode"] = node
+    # A restore from a backup can put the broker on hold, which pauses its work until a user releases it.
     if outcome.restore_held_at_ms:
         result["restoreHoldTime"] = conditions.rfc3339(outcome.restore_held_at_ms)
     elif outcome.version:
-        # Only a broker that has responded shows that the hold is over.
+        # The broker has responded, and reports no hold. Without a response, the previous value stays.
         result.pop("restoreHoldTime", None)
     previous_backup = result.pop("backup", None)
     # If the state of backups was not fetched this time, keep the last known one.
@@ -267,10 +268,11 @@ def _reconciling(
             return update
     if plan.is_resizing(observed) and not observed.deployment:
         return conditions.reconciling(active=True, reason=Reason.RESIZING, message="the volume is being expanded")
+    # If this reconciliation has acted (changed an object), `observed` does not show the resulting rollout yet.
     if outcome.acted or (not observed.deployment and not pods.is_settled(observed.stateful_set)):
         return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message="a rollout is in progress")
-    if outcome.awaited:
-        return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message=outcome.awaited)
+    if why_edit_waits := outcome.awaited:
+        return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message=why_edit_waits)
     if outcome.rotating:
         return conditions.reconciling(
             active=True, reason=Reason.PROGRESSING, message="the broker has not read the new token yet"

@@ -134,6 +134,7 @@ def decide(
     # If the Broker is missing and cannot be created, an applied definition must not stay Ready, because no other
     # status would show that it has stopped working.
     synced = is_applied(resource) and not broker.missing_cause
+    # An unchanged template is sent again if the broker has never checked it for warnings.
     if synced and not drifted and not needs_warnings(resource, broker):
         return Step(status=_synced_status(resource, stored, now_ms))
     obstacle = _obstacle(resource, broker, template)
@@ -143,8 +144,9 @@ def decide(
         return Step(status=status, needs_broker=broker.state is BrokerState.MISSING)
     if feature := _missing_feature(resource, broker):
         return Step(status=failed(resource, view.unless_upgrading(_too_old(feature, broker), broker), now_ms))
-    if rejected == rejection(resource, broker) and _is_stalled(resource):
-        return Step()  # The broker has already rejected this very request, and the status says so.
+    is_same_as_rejected_request = rejected == rejection(resource, broker)
+    if is_same_as_rejected_request and _is_stalled(resource):
+        return Step()  # Sending it again would not help, and the status already shows the rejection.
     return Step(send=True)
 
 
@@ -273,11 +275,12 @@ def _with_hash(resource: model.Resource, status: dict[str, Any], stored: Stored,
         return with_runs(resource, status, stored, now_ms)
     if stored.outdated_runs is not None:
         status = with_run_counts(status, stored.outdated_runs, stored.uncounted_runs)
-    status = status | _shape(resource)
+    status = status | _template_summary(resource)
     if stored.warnings is None:
         return status  # The broker has not checked the template this time, so any earlier warnings stay.
     status.pop("warnings", None)
-    # For a template with `when` conditions, even an empty list is kept, so that `needs_warnings` sees the check.
+    # A template with `when` conditions is sent again and again while its status has no `warnings` field (see
+    # `needs_warnings`), so it gets the field even if the list is empty.
     if stored.warnings or _has_conditions(resource):
         status["warnings"] = list(stored.warnings)
     return status
@@ -364,7 +367,7 @@ def with_condition(
     return status | {"conditions": list(by_type.values())}
 
 
-def _shape(resource: model.Resource) -> dict[str, Any]:
+def _template_summary(resource: model.Resource) -> dict[str, Any]:
     spec = model.parse(resource.spec, TemplateSpec)
     if spec.steps:
         own_queue, _ = inline.step_target(resource.key.name, "")

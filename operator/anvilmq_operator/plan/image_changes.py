@@ -58,12 +58,12 @@ def updated(changes: Changes, observed: Observed, spec: model.BrokerSpec, image:
     """
     current = current_image(observed)
     changes = with_applied(changes, current)
-    # A change that was given up is dropped. If it is requested again, it needs a fresh backup.
+    # Unapplied changes are left out of the history, so a change that is withdrawn and repeated gets a fresh backup.
     earlier = tuple(change for change in changes if change.applied)
     if current in ("", image):
         return earlier  # The Broker is new, or already has the image.
     if changes and not changes[0].applied and (changes[0].previous_image, changes[0].image) == (current, image):
-        # This change is already recorded. Only an outage at the time of the request skips its backup.
+        # This change is already recorded. If the broker has gone down since, keep waiting for the backup.
         change = changes[0]
         cause = _lasting_obstacle(observed, spec)
     else:
@@ -82,7 +82,7 @@ def _make_room(changes: Changes) -> Changes:
     if len(changes) < MAX_CHANGES:
         return changes
     without_backup = [index for index, change in enumerate(changes) if not change.backup]
-    dropped = max(without_backup, default=len(changes) - 1)
+    dropped = max(without_backup, default=len(changes) - 1)  # The oldest change has the highest index.
     return changes[:dropped] + changes[dropped + 1 :]
 
 
@@ -91,7 +91,8 @@ def has_new_volume(changes: Changes, observed: Observed) -> bool:
     if not changes or observed.claim is None:
         return False
     created_at: str = observed.claim["metadata"]["creationTimestamp"]
-    return created_at > changes[0].time
+    latest_change = changes[0]
+    return created_at > latest_change.time  # Both are RFC 3339 times in UTC, which sort as text.
 
 
 def with_applied(changes: Changes, current: str) -> Changes:
@@ -127,7 +128,10 @@ def has_backup_location(observed: Observed, spec: model.BrokerSpec) -> bool:
 
 
 def can_back_up(observed: Observed, spec: model.BrokerSpec) -> bool:
-    """Return whether the running pod would write a backup to the location in `spec.backup`."""
+    """Return whether the running pod would write a backup to the location in `spec.backup`.
+
+    The StatefulSet must have settled (finished its rollout), or the pod could still have an earlier location.
+    """
     return has_backup_location(observed, spec) and observed.serves and pods.is_settled(observed.stateful_set)
 
 

@@ -81,7 +81,7 @@ def _rank(change: Change) -> int:
 
 
 def describe_flow(flow: flow_service_pb2.GetFlowResponse) -> Run:
-    """Describe a run that is a flow."""
+    """Describe a run that is a flow: the dotted path of its failed step and, if a scheduler started it, its date."""
     date = flow.run_time.date if flow.root.job.scheduler else ""
     return Run(step=".".join(_failed_path(flow.root))[:_MAX_STEP], date=date)
 
@@ -94,7 +94,8 @@ def describe_job(job: types_pb2.Job) -> Run:
 def _failed_path(node: flow_service_pb2.FlowTree) -> list[str]:
     """Return the names that lead from a node to the step that failed it, outermost first.
 
-    The path stops at a job. Its handler chooses the names of its children, so they are not safe to put in a notice.
+    Only loops and graphs of steps are searched, because a manifest defines their children. An ordinary job's handler
+    can give its children any name, which is not safe to put in a notice.
     """
     is_loop = node.step.kind == flow_service_pb2.STEP_KIND_FOR_EACH
     if not (is_loop or flow_steps.is_graph(node)):
@@ -240,8 +241,10 @@ def _url(notice: Notice, change: Change) -> str:
     if not (notice.dashboard_url and change.run_id):
         return ""
     base = notice.dashboard_url.replace("{namespace}", notice.namespace).rstrip("/")
-    # A scheduler's run that could not be looked up may be a job or a flow. The job page can show either.
-    run = notice.runs.get(change.run_id, Run(is_flow=change.subject.key.kind != model.JOB_SCHEDULER))
+    # If the broker could not describe the run, guess its type. A scheduler's run may be a job or a flow, so it gets the
+    # job page, which can show either. Any other run is a flow.
+    guess = Run(is_flow=change.subject.key.kind != model.JOB_SCHEDULER)
+    run = notice.runs.get(change.run_id, guess)
     return f"{base}/{'flows' if run.is_flow else 'jobs'}/{change.run_id}"
 
 

@@ -1,4 +1,8 @@
-"""Summarizes a resource for the rules of notices: its lasting problems, and its failed runs."""
+"""Summarizes a resource's lasting problems and failed runs, for the rules that decide when to send a notice (an alert).
+
+Each failure has a unique string, its *mark*, by which those rules recognize a failure that they have already reported.
+A problem that *must settle* is often brief, so it is reported only once it has lasted for some time.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from anvilmq_operator.reasons import WAITING, Condition, Reason, Status
 from anvilmq_proto.v1 import system_service_pb2, types_pb2
 
 BACKFILL_FAILED: Final = "BackfillFailed"
-_INTENDED: Final = (Reason.RUN_CANCELLED, Reason.CANCELLED, Reason.AWAITING_SLOT)
+_CAUSED_BY_USER: Final = (Reason.RUN_CANCELLED, Reason.CANCELLED, Reason.AWAITING_SLOT)
 """These follow from a user's own action or limit, so they need no notice."""
 
 
@@ -145,6 +149,7 @@ def _counted(reason: str, runs: types_pb2.FailedRuns) -> Failure | None:
 def _read_broker(resource: model.Resource) -> Reading:
     """Summarize a Broker. A suspended one is down on purpose, so its health is UNKNOWN."""
     reading = Reading() if resource.spec.get("suspend") else _readiness(resource)
+    # Each new value of this annotation asks for a test notice. It is truncated because the status records it.
     test = resource.annotations.get(model.TEST_NOTICE, "")[:64]
     return replace(reading, test=test, failed_upgrade=_failed_upgrade(resource.status))
 
@@ -154,7 +159,7 @@ def _failed_upgrade(status: Mapping[str, Any]) -> Failure | None:
     condition = conditions.find(status, Condition.UP_TO_DATE)
     if condition.get("reason") != Reason.UPGRADE_FAILED:
         return None
-    # The condition became False before the upgrade failed, so its own time is only a fallback.
+    # Prefer `status.upgrade.time`, which is when the upgrade failed. The condition turned False earlier than that.
     time = status.get("upgrade", {}).get("time") or condition["lastTransitionTime"]
     at_ms = conditions.parse_ms(time) or 0
     return Failure(str(Reason.UPGRADE_FAILED), at_ms, mark=time, message=condition["message"])
@@ -172,14 +177,15 @@ def _read_scheduler(resource: model.Resource) -> Reading:
     readiness = _readiness(resource)
 
     problems = list(readiness.problems)
-    if runs.get("status") == Status.FALSE and runs["reason"] not in _INTENDED:
+    if runs.get("status") == Status.FALSE and runs["reason"] not in _CAUSED_BY_USER:
         problems.append(_problem(runs))
     elif overdue.get("status") == Status.TRUE:
         problems.append(_problem(overdue))
 
+    has_no_finished_run = runs.get("reason") == Reason.NO_RESULT
     if problems:
         health = Health.UNHEALTHY
-    elif runs.get("status") == Status.TRUE or runs.get("reason") == Reason.NO_RESULT:
+    elif runs.get("status") == Status.TRUE or has_no_finished_run:
         health = Health.HEALTHY
     else:
         health = Health.UNKNOWN
@@ -202,7 +208,7 @@ def _read_run(resource: model.Resource) -> Reading:
         return replace(reading, health=Health.UNHEALTHY, problems=(_problem(outcome, must_settle=True),))
     if reason in (Reason.RUNNING, Reason.SUCCEEDED):
         return replace(reading, health=Health.HEALTHY)
-    if outcome.get("status") != Status.FALSE or reason in _INTENDED:
+    if outcome.get("status") != Status.FALSE or reason in _CAUSED_BY_USER:
         return reading  # It has not failed, or the user has stopped it on purpose.
     time = resource.status.get("completionTime") or outcome.get("lastTransitionTime", "")
     at_ms = conditions.parse_ms(time) or 0

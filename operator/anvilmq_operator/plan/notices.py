@@ -1,7 +1,8 @@
 """Decides what is news about a resource. The operator's DESIGN.md describes these rules.
 
 A resource's `status.notice` records what was last reported. Comparing that with its current state gives the same
-changes after a restart of the operator.
+changes after a restart of the operator. Each failure has a unique string, its *mark*. The record stores the mark of the
+last reported failure of each kind, so that no failure is reported twice.
 """
 
 from __future__ import annotations
@@ -105,17 +106,17 @@ def change_of(topic: Topic, subject: Subject, record: Record, situation: Situati
 
 
 def updated_silently(subject: Subject, record: Record, situation: Situation) -> Record:
-    """Update the record of a scheduler whose failed run has been reported, in the ways that need no notice.
+    """Return a scheduler's record with the updates that are saved without sending a notice.
 
-    Until its runs succeed again, further failures count as already reported.
+    Only the first failed run of a series gets a notice. This records the later ones as reported, until runs succeed.
     """
     if Reason.RUN_FAILED not in record.reasons:
         return record
     failure = subject.scheduled_failure
-    has_settled = failure is None or situation.has_settled(failure.at_ms)
-    if subject.reading.health is not Health.HEALTHY and subject.reading.runs_succeed and has_settled:
-        # The runs succeed again, but no recovery will be announced while the scheduler is not healthy. Forget the
-        # reported failure now, so that the next one gets a notice.
+    has_no_recent_failure = failure is None or situation.has_settled(failure.at_ms)
+    if subject.reading.health is not Health.HEALTHY and subject.reading.runs_succeed and has_no_recent_failure:
+        # The series is over. A recovery notice would clear RUN_FAILED, but none is sent while the scheduler is not
+        # healthy for some other reason. Clear it here, so that the next failure gets a notice.
         return replace(record, reasons=tuple(reason for reason in record.reasons if reason != Reason.RUN_FAILED))
     if failure is not None:
         return replace(record, failure=failure.mark)  # The notice that was sent covers this failure too.
@@ -133,7 +134,7 @@ def _test(subject: Subject, record: Record, _situation: Situation) -> Change | N
 def _failed_runs(subject: Subject, record: Record, situation: Situation) -> Change | None:
     """Return the change for a recent, unreported failure of a FlowRun, a backfill or a template's direct run."""
     failure = subject.reading.failure or subject.other_failure
-    if failure is None or not _is_news(failure, record.run, situation):
+    if failure is None or not _is_news(failure, reported_mark=record.run, situation=situation):
         return None
     # Count the failures since the last notice, but at least one, because a restore can lower the broker's count.
     # Without a recorded count, only the latest failure is known to be new.
@@ -168,8 +169,8 @@ def _health(subject: Subject, record: Record, situation: Situation) -> Change | 
     if problems and _is_repeat_due(record, situation):
         return replace(_report(subject, problems[0], record, situation), is_repeat=True)
     if record.reasons and _has_recovered(subject, record, situation):
-        # `updated_silently` may mark a run that fails while this notice is being sent as reported. Writing the present
-        # mark back undoes that, so that the run gets its own notice.
+        # If a run fails while this notice is being sent, `updated_silently` stores its mark in `failure`, as if it had
+        # been reported. Writing the old value back after the send undoes that, so the run gets its own notice.
         updates = {"reasons": (), "time": "", "failure": record.failure}
         return Change(subject, Topic.HEALTH, RECOVERED, subject.reading.since_ms, updates)
     return None
@@ -188,7 +189,7 @@ def _problems(subject: Subject, record: Record, situation: Situation) -> list[Pr
         if problem.reason == Reason.RUN_FAILED:
             problems[index] = replace(problem, run_id=failure.run_id)
             return problems
-    if _is_news(failure, record.failure, situation):
+    if _is_news(failure, reported_mark=record.failure, situation=situation):
         problems.append(Problem(failure.reason, failure.at_ms, run_id=failure.run_id))
     return problems
 

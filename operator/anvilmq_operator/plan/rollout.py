@@ -15,7 +15,10 @@ from anvilmq_operator.render.names import IMAGE
 
 
 def requested_image(workload: Live) -> str:
-    """Return the image that the operator gave a broker's Deployment or StatefulSet."""
+    """Return the image that the operator gave a broker's Deployment or StatefulSet.
+
+    It is recorded in an annotation, because an admission webhook can rewrite the image in the pod template.
+    """
     if requested := (workload["metadata"].get("annotations") or {}).get(IMAGE):
         return str(requested)
     # Earlier releases did not annotate a StatefulSet. Find the container by name, because a webhook may add others.
@@ -24,10 +27,11 @@ def requested_image(workload: Live) -> str:
 
 
 def image_generation(deployment: Live | None, image: str) -> int:
-    """Return the generation for a Deployment that is to run `image`. It starts at 1, and each change of image adds 1.
+    """Return the value of the GENERATION environment variable for a Deployment that is to run `image`.
 
-    A rollback is a change too. The Broker's own generation would not do: it would restart the pods on every edit, and
-    would miss an upgrade of the default image.
+    It tells replicas with incompatible builds which of them was deployed later. It starts at 1, and each change of
+    image adds 1, even a rollback. The Broker's `metadata.generation` would not do: it would restart the pods on every
+    edit, and would miss an upgrade of the default image.
     """
     if deployment is None:
         return 1

@@ -56,22 +56,26 @@ class Record(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
 
 
 def decide(resource: model.Resource, broker: BrokerView, template: TemplateView, now_ms: int) -> Step:
-    """Choose the next action for a FlowRun that is not being deleted."""
+    """Choose the next action for a FlowRun that is not being deleted.
+
+    `status.submitTime` is written before the run is submitted. If it is set but there is no flow ID, the outcome is
+    unknown, and the submission is repeated. That is safe only for RECEIPT_MS, while the broker can deduplicate it.
+    """
     if is_finished(resource):
-        return Step(status=_with_stalled(resource, now_ms), expires_ms=_expires_ms(resource))
+        return Step(status=_add_missing_stalled_condition(resource, now_ms), expires_ms=_expires_ms(resource))
     if resource.is_paused:
-        # Helm and Flux would take a run that is neither reconciling nor stalled for a successful one.
+        # Without `is_unfinished`, the status would be neither Reconciling nor Stalled: a success, to Helm and Flux.
         return Step(status=view.paused_status(resource, now_ms, is_unfinished=True))
     if flow_id(resource):
-        return Step()
-    if (status := _restored(resource, now_ms)) is not None:
+        return Step()  # The flow is running, and the poller updates its status.
+    if (status := _status_after_cluster_restore(resource, now_ms)) is not None:
         return Step(status=status)
-    submitted = conditions.parse_ms(resource.status.get("submitTime"))
-    if submitted is not None and now_ms - submitted > RECEIPT_MS:
+    submitted_ms = conditions.parse_ms(resource.status.get("submitTime"))
+    if submitted_ms is not None and now_ms - submitted_ms > RECEIPT_MS:
         message = "submission was not confirmed within 24 hours; check whether the flow ran, then create a new FlowRun"
         return Step(status=finished(resource, Reason.SUBMISSION_UNKNOWN, message, now_ms))
     obstacle = view.broker_obstacle(broker)
-    if obstacle is None and submitted is None:
+    if obstacle is None and submitted_ms is None:
         # Check the template only before the first submission. After that, the flow may already exist.
         if (step := _await_version(resource, template, now_ms)) is not None:
             return step
@@ -83,7 +87,7 @@ def decide(resource: model.Resource, broker: BrokerView, template: TemplateView,
     if obstacle is not None:
         missing = broker.state is BrokerState.MISSING
         return Step(status=waiting(resource, Verdict(*obstacle), now_ms), needs_broker=missing)
-    if submitted is not None:
+    if submitted_ms is not None:
         return Step(submit=True)
     return Step(status=submitting(resource, template.hash, now_ms), submit=True)
 
@@ -308,7 +312,7 @@ def is_terminal(state: int) -> bool:
     return state in _TERMINAL_REASONS
 
 
-def _restored(resource: model.Resource, now_ms: int) -> dict[str, Any] | None:
+def _status_after_cluster_restore(resource: model.Resource, now_ms: int) -> dict[str, Any] | None:
     """Rebuild the status of a FlowRun that was restored from a backup. Return None for a new FlowRun."""
     try:
         earlier = msgspec.json.decode(resource.annotations.get(model.RUN_RECORD, ""), type=Record)
@@ -324,7 +328,7 @@ def _restored(resource: model.Resource, now_ms: int) -> dict[str, Any] | None:
     return submitted(resource, earlier.flow_id, now_ms) if earlier.flow_id else None
 
 
-def _with_stalled(resource: model.Resource, now_ms: int) -> dict[str, Any] | None:
+def _add_missing_stalled_condition(resource: model.Resource, now_ms: int) -> dict[str, Any] | None:
     """Update the status of a run that failed under version 0.1, which did not set Stalled."""
     main = conditions.find(resource.status, Condition.SUCCEEDED)
     if main["reason"] not in UNSUCCESSFUL or conditions.is_true(resource.status, Condition.STALLED):

@@ -1,8 +1,11 @@
 """Paces the move of the Brokers to a new default image. The operator's DESIGN.md describes these rules.
 
 Each Broker gets the image in a turn, in which it is backed up and restarted. One Broker goes first. Once a turn has
-succeeded, the image is proven, and `Policy.limit` Brokers take their turns at a time. A Broker is pinned if its
-`spec.image` is set.
+succeeded, the image is proven, and `Policy.limit` Brokers take their turns at a time. With a limit of 0, they all go at
+once, without waiting for that proof.
+
+A Broker is *pinned* if its `spec.image` is set, and *absent* if it cannot restart now, for example because it is paused.
+A *bystander* is an absent or unhealthy Broker. It could not prove the image, so it gets it without a turn.
 """
 
 from __future__ import annotations
@@ -92,25 +95,29 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 def progress(members: Collection[Member], policy: Policy, now_ms: int) -> Progress:
-    """Decide which Brokers can start a turn, which get the image without one, and whether failures stop the upgrade."""
+    """Decide which Brokers can start a turn, which get the image without one, and whether failures stop the upgrade.
+
+    There is a limited number of *places*. A turn takes one when it starts, and keeps it until it succeeds, so failed
+    turns can use them all up.
+    """
     started = [member for member in members if _phase(member, policy) is not None]
     is_proven = any(_phase(member, policy) is Phase.SUCCEEDED for member in started)
     unfinished = [member for member in started if _phase(member, policy) is not Phase.SUCCEEDED]
     if is_proven:
-        # An absent Broker, or one that is pinned to another image, frees its place only once the image is proven.
-        # Before that, rolling back a failed Broker would pass the bad image on to the next one.
-        unfinished = [member for member in unfinished if not member.is_absent and _follows(member, policy)]
+        # A Broker that is now absent, or pinned to another image, gives up its place. It must not do so before the image
+        # is proven, or pinning a failed Broker to its old image would pass the bad image on to the next Broker.
+        unfinished = [member for member in unfinished if not member.is_absent and _wants_default_image(member, policy)]
     failed = [member for member in unfinished if has_failed(member, policy, now_ms)]
 
     waiting = [member for member in members if is_waiting(member, policy)]
     # A Broker that failed with an earlier image does not wait for a place, because this image may fix it.
     retries = {member.namespace for member in waiting if _failed_before(member) and not member.is_absent}
     others = [member for member in waiting if member.namespace not in retries]
-    line = [member for member in others if member.is_healthy and not member.is_absent]
-    line.sort(key=lambda member: (not member.is_needed, member.namespace))
+    eligible = [member for member in others if member.is_healthy and not member.is_absent]
+    # A Broker goes first if its upgrade is needed by a resource in its namespace.
+    eligible.sort(key=lambda member: (not member.is_needed, member.namespace))
     bystanders = {member.namespace for member in others if member.is_absent or not member.is_healthy}
 
-    # `places` is how many turns may be unfinished at once. A failed turn keeps its place.
     if policy.limit == 0:
         places = len(members) + 1  # There is no limit, so even the failure of every Broker leaves a place.
     elif is_proven:
@@ -118,10 +125,10 @@ def progress(members: Collection[Member], policy: Policy, now_ms: int) -> Progre
     else:
         places = 1
     free_places = max(0, places - len(unfinished) - len(retries))
-    next_turns = retries | {member.namespace for member in line[:free_places]}
-    has_candidate = bool(unfinished or next_turns)
+    next_turns = retries | {member.namespace for member in eligible[:free_places]}
+    can_be_proven = bool(unfinished or next_turns)
     # Bystanders wait for the image to be proven, unless no Broker could prove it.
-    if has_candidate and not is_proven and policy.limit != 0:
+    if can_be_proven and not is_proven and policy.limit != 0:
         bystanders = set()
     is_stopped = len(failed) >= places and len(failed) == len(unfinished)
     is_proof_awaited = bool(waiting) and not is_proven and policy.limit != 0
@@ -133,7 +140,7 @@ def decide(member: Member, state: Progress, policy: Policy, now_ms: int, *, is_r
 
     `is_running` is true if every replica runs `member.image` and responds.
     """
-    if not _follows(member, policy):
+    if not _wants_default_image(member, policy):
         return Decision(member.pinned_image, _turn_after_pinning(member, state, policy, now_ms))
     is_outdated = _is_outdated(member, policy)
     phase = _phase(member, policy)
@@ -144,10 +151,11 @@ def decide(member: Member, state: Progress, policy: Policy, now_ms: int, *, is_r
         can_prove = member.is_healthy and not member.is_absent
         return Decision(policy.image, _enter(Phase.BACKING_UP, policy, now_ms) if can_prove else None)
     if phase is not None:
-        # A broker that needed a restore has not shown that the image can open the databases of the others.
-        would_mislead = member.has_new_volume and state.is_proof_awaited
-        has_succeeded = is_running and not (is_outdated or would_mislead)
-        return Decision(policy.image, _continue(member, policy, now_ms, is_running=has_succeeded))
+        # The turn has started. Running on a replaced volume, as after a restore, does not show that the image can open
+        # existing data, so it must not count as the first success that other Brokers are waiting for.
+        would_be_false_proof = member.has_new_volume and state.is_proof_awaited
+        has_succeeded = is_running and not is_outdated and not would_be_false_proof
+        return Decision(policy.image, _advance_turn(member, policy, now_ms, is_running=has_succeeded))
     if not is_outdated or member.namespace in state.bystanders:
         return Decision(policy.image)
     if member.namespace in state.next_turns:
@@ -181,7 +189,10 @@ def is_in_turn(member: Member, policy: Policy) -> bool:
 
 
 def has_failed(member: Member, policy: Policy, now_ms: int) -> bool:
-    """Return whether a Broker's turn has failed. An absent Broker may not record that, so its timeout is enough."""
+    """Return whether a Broker's turn has failed.
+
+    An absent Broker's turn may never be moved to the Failed phase, so it counts as failed once it has timed out.
+    """
     if member.is_absent and _is_overdue(member, policy, now_ms):
         return True
     return _phase(member, policy) is Phase.FAILED
@@ -223,7 +234,7 @@ def _phase(member: Member, policy: Policy) -> Phase | None:
     return member.turn.phase
 
 
-def _follows(member: Member, policy: Policy) -> bool:
+def _wants_default_image(member: Member, policy: Policy) -> bool:
     """Return whether a Broker is meant to get the default image: it is not pinned, or is pinned to that very image."""
     return member.pinned_image in ("", policy.image)
 
@@ -234,9 +245,9 @@ def _is_outdated(member: Member, policy: Policy) -> bool:
 
 
 def _failed_before(member: Member) -> bool:
-    """Return whether a Broker's recorded turn failed or never finished restarting.
+    """Return whether a Broker's turn for an earlier image failed or never finished restarting.
 
-    The Broker must have no turn in this upgrade, so that the recorded one was for an earlier image.
+    This does not check the turn's image, so call it only for a Broker that has had no turn for the current one.
     """
     return member.turn is not None and member.turn.phase in (Phase.RESTARTING, Phase.FAILED)
 
@@ -253,7 +264,7 @@ def _enter(phase: Phase, policy: Policy, now_ms: int) -> Turn:
     return Turn(policy.image, phase, conditions.rfc3339(now_ms))
 
 
-def _continue(member: Member, policy: Policy, now_ms: int, *, is_running: bool) -> Turn | None:
+def _advance_turn(member: Member, policy: Policy, now_ms: int, *, is_running: bool) -> Turn | None:
     """Advance a started turn. It succeeds if the broker runs the image, even after a failure, and fails if overdue."""
     if is_running and _phase(member, policy) is not Phase.SUCCEEDED:
         return _enter(Phase.SUCCEEDED, policy, now_ms)
@@ -265,7 +276,8 @@ def _continue(member: Member, policy: Policy, now_ms: int, *, is_running: bool) 
 def _turn_after_pinning(member: Member, state: Progress, policy: Policy, now_ms: int) -> Turn | None:
     """Return the turn to keep for a Broker that its user has pinned to an image other than the default.
 
-    A success is kept, because it proves the image. A failure is kept only while it holds back the other Brokers.
+    A success is kept, because it proves the default image. A failure is kept while the others are waiting for that
+    proof, so that the next Broker does not get an image that may be bad. None drops the turn.
     """
     phase = _phase(member, policy)
     if phase is Phase.SUCCEEDED:
