@@ -101,21 +101,23 @@ def _failed_to_suspend(broker: model.Resource) -> bool:
 
 
 def template_view(template: model.Resource) -> TemplateView:
-    """Summarize a FlowTemplate from its status."""
+    """Summarize a FlowTemplate. Its Ready condition counts only if it describes the current generation of the spec."""
     ready = conditions.find(template.status, Condition.READY)
     is_current = ready.get("observedGeneration") == template.generation
     is_applied = is_current and ready.get("status") == Status.TRUE and not template.deleting
     applied_hash = str(template.status.get("appliedHash", "")) if is_applied else ""
+    lacks_nested_template = is_current and ready["reason"] == Reason.TEMPLATE_NOT_READY
+    is_stalled = is_current and ready["reason"] in STALLED
     return TemplateView(
         template.key.name,
         exists=not template.deleting,
         hash=applied_hash,
         version=template.spec.get("version", ""),
-        is_stuck=template.is_paused or (is_current and ready["reason"] in {Reason.TEMPLATE_NOT_READY, *STALLED}),
+        is_stuck=template.is_paused or lacks_nested_template or is_stalled,
         is_early_hook=is_early_hook(template),
         needs_newer_broker=is_current and ready["reason"] in NEEDS_NEWER_BROKER,
         slots=_slots(template),
-        awaits_nested=is_current and ready["reason"] == Reason.TEMPLATE_NOT_READY and not template.is_paused,
+        awaits_nested=lacks_nested_template and not template.is_paused,
     )
 
 

@@ -52,7 +52,7 @@ def template(names: n.Names, broker: EffectiveBroker, *extra_secrets: dict[str, 
     )
     metadata = pod.metadata(broker, "broker")
     if annotations := broker.spec.service_account.annotations:
-        # Webhooks read these annotations only when a pod is created.
+        # Replace the pod when the ServiceAccount's annotations change, because webhooks read them only at its creation.
         pod.annotate(metadata, f"{model.GROUP}/service-account-hash", parts.fingerprint(annotations))
     return {"metadata": metadata, "spec": pod.spec(broker, container, volumes)}
 

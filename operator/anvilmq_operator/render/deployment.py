@@ -85,7 +85,10 @@ def _same_revision() -> dict[str, Any]:
 
 
 def _replica_env(generation: int) -> list[dict[str, Any]]:
-    """Return the environment variables with which replicas identify and connect to each other."""
+    """Return the environment variables for the link, which is the TLS connection between replicas.
+
+    `generation` numbers the rollout, so that newer replicas can take over from an incompatible leader.
+    """
     values = {name: f"{pod.secret_path('link')}/{file}" for name, file in _LINK_FILES.items()}
     values |= {"ANVILMQ_LINK_ADDRESS": f"[::]:{n.LINK_PORT}", GENERATION: str(generation)}
     fields = [{"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}} for name, path in _POD_FIELDS.items()]

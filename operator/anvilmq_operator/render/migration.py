@@ -1,7 +1,7 @@
 """Renders the pod that moves a Broker's data between stores.
 
-It is a plain pod rather than a Job so that its name is fixed. The operator can then read its progress without having
-access to the log of any other pod.
+It is a plain pod rather than a Job so that its name is fixed. RBAC can then let the operator read this pod's log, which
+shows the progress, and no other pod's.
 """
 
 from __future__ import annotations
@@ -40,5 +40,6 @@ def migration_pod(names: n.Names, broker: EffectiveBroker, *, check: bool) -> di
         "terminationGracePeriodSeconds": 5,
     }
     metadata = pod.metadata(broker, "migration")
+    # A pod's spec is immutable, so the operator replaces the pod when this hash changes.
     metadata.setdefault("annotations", {})[REVISION] = parts.fingerprint(spec)
     return {"apiVersion": "v1", "kind": "Pod", "metadata": names.metadata(n.MIGRATION, **metadata), "spec": spec}

@@ -86,8 +86,8 @@ def permissions(pool: Pool, environment: Environment) -> list[dict[str, Any]]:
 
 def deployment(pool: Pool, spec: PoolSpec, environment: Environment, replicas: int) -> dict[str, Any]:
     """Render the Deployment, with the user's `spec.podTemplate` merged over the generated pod. Raises Malformed."""
-    # A runner of pods stops before its replacement starts. Otherwise, the new one could fill its slots with new jobs
-    # and have no room for the old one's running pods.
+    # A runner that runs its jobs in pods stops before its replacement starts. Otherwise, the new one could fill its
+    # slots with new jobs, and have no room to adopt the old one's running pods.
     surge = {"maxSurge": 0, "maxUnavailable": 1} if spec.runs_pods else {"maxSurge": "25%", "maxUnavailable": 0}
     template = _overlay(_template(pool, spec, environment), spec.pod_template)
     for name in ("labels", "annotations"):
@@ -95,12 +95,13 @@ def deployment(pool: Pool, spec: PoolSpec, environment: Environment, replicas: i
             raise model.Malformed(f"spec.podTemplate.metadata.{name}: must be a map")
     template["metadata"]["labels"] |= selector(pool.name)
     if spec.handlers:
-        # The conversion only validates the user's tolerations, which `leave_lost_nodes` reads.
+        # Validate the user's tolerations, and then add short ones, so that a runner on a lost node is replaced soon.
         try:
             msgspec.convert(template["spec"].get("tolerations"), list[dict[str, str | int | None]] | None)
         except msgspec.ValidationError as error:
             raise model.Malformed(f"spec.podTemplate.spec.tolerations: {error}") from None
         pod.leave_lost_nodes(template["spec"])
+    # The hash lets `is_up_to_date` tell whether a pod was created from this template.
     template["metadata"]["annotations"] = {
         **template["metadata"].get("annotations", {}),
         _TEMPLATE_HASH: parts.fingerprint(template),
@@ -141,12 +142,13 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
     """Render the pod template. A pool with `handlers` gets the operator's runner, and any other runs the user's worker."""
     metadata: dict[str, Any] = {"labels": _labels(pool, environment)}
     volumes = [_secret_volume("token", spec.token_secret_name or n.BINDING, "token")]
-    # A runner does not wait for its pods to finish when it stops, so it needs only a short grace period. A long one
-    # would delay the deletion of the namespace.
+    # A runner that stops leaves its jobs' pods for the next runner, so without HTTP handlers it needs only a short
+    # grace period. A long one would delay the deletion of the namespace.
     has_only_pods = spec.handlers and not any(handler.http for handler in spec.handlers)
     grace_s = min(spec.grace_seconds, HANDOVER_S) if has_only_pods else spec.grace_seconds
     if spec.handlers and pool.is_managed(spec.handlers):
-        # The runner of the operator's own pool derives its queues from its handlers. It is also told its memory limit.
+        # The runner of the operator's own pool derives its queues from its handlers, and its total concurrency from
+        # its memory limit.
         limit = {"resourceFieldRef": {"resource": "limits.memory", "divisor": "1Mi"}}
         spec = msgspec.structs.replace(spec, queues=(), env=(*spec.env, {"name": MEMORY_LIMIT, "valueFrom": limit}))
     variables = {
@@ -174,7 +176,7 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
         "volumeMounts": pod.secret_mounts(volumes),
         "securityContext": pod.container_security(read_only=bool(spec.handlers)),
         "terminationMessagePolicy": "FallbackToLogsOnError",
-        **({} if spec.command else _probes()),
+        **({} if spec.command else _probes()),  # A custom command may not serve the health endpoints.
     }
     result = {
         **({"serviceAccountName": object_name(pool.name)} if spec.needs_account else {}),
@@ -251,7 +253,8 @@ def _runner_config(pool: Pool, spec: PoolSpec) -> str:
 def _runner_volumes(spec: PoolSpec) -> list[dict[str, Any]]:
     """Return the volumes for the runner's configuration, and for each Secret that its HTTP handlers use."""
     secrets = {name for item in spec.handlers if item.http for name in item.http.secrets}
-    # Handlers with an owner come from different resources. One's missing Secret must not stop their shared runner.
+    # A handler's owner is the JobScheduler or FlowTemplate that defines it. Those resources share one runner, so a
+    # Secret that one of them lacks must not keep its pod from starting.
     optional = {"optional": True} if any(item.owner for item in spec.handlers) else {}
     return [
         parts.annotation_volume("runner", _CONFIG, "config"),

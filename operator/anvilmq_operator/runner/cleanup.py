@@ -40,42 +40,46 @@ _log = structlog.get_logger("anvilmq.runner")
 
 
 class Cleaner:
-    """Compares Jobs with the broker. A sweep depends on no earlier state, so it also catches up after a restart.
+    """Cleans up the Kubernetes Jobs whose attempts have ended in the broker.
 
-    To retire a finished Job is to label it as reported, or to delete it if its handler's history is full.
+    A sweep checks every Job that is not yet labelled as reported against the broker, so it also catches up after a
+    restart. To retire a finished Job is to add that label, or to delete the Job if its handler's history is full.
     """
 
     def __init__(self, cluster: Cluster, app: Anvil, failures: Failures) -> None:
         self._failures = failures
         self._cluster = cluster
         self._app = app
-        self._due = asyncio.Event()
+        self._sweep_requested = asyncio.Event()
         self._succeeded: dict[str, float] = {}
         """The time at which each Job was passed to `retire_soon`, by name."""
-        self._has_succeeded = asyncio.Event()
+        self._retire_requested = asyncio.Event()
         self._events = Events(cluster.kube, cluster.clock, cluster.pool.name)
 
     def sweep_soon(self) -> None:
         """Start a sweep early, because an attempt has ended."""
-        self._due.set()
+        self._sweep_requested.set()
 
     def retire_soon(self, name: str) -> None:
         """Have `retire` clean up a Job whose pod has succeeded. This takes fewer requests than a sweep."""
         self._succeeded[name] = self._cluster.now()
-        self._has_succeeded.set()
+        self._retire_requested.set()
 
     async def retire(self) -> None:
-        """Retire the Jobs that were passed to `retire_soon`, a batch at a time, until cancelled."""
+        """Retire the Jobs that were passed to `retire_soon`, a batch at a time, until cancelled.
+
+        Their pods have succeeded, but each must wait until Kubernetes marks it as complete and its attempt has ended.
+        """
         while True:
             # Without a new success, the timeout rechecks the Jobs that are slow to complete.
-            await self._cluster.wait_for(self._has_succeeded, SWEEP_S)
+            await self._cluster.wait_for(self._retire_requested, SWEEP_S)
             if not self._succeeded:
                 continue
-            # A Job is usually complete a second after its pod.
+            # A Job is usually complete a second after its pod. `pace` lengthens the delay on a busy runner.
             await self._cluster.clock.sleep(2 * _SETTLE_S * self._cluster.pace)
             try:
                 jobs = [job for job in await self._cluster.completed_jobs() if job["name"] in self._succeeded]
-                obsolete = await self._apply_to_each(self._is_obsolete, jobs)
+                obsolete = await self._apply_to_each(self._needs_cleanup, jobs)
                 await self._retire([(job, "succeeded") for job in obsolete])
                 for job in obsolete:
                     del self._succeeded[job["name"]]
@@ -86,27 +90,27 @@ class Cleaner:
             # A Job that has not completed in time is left to the sweep.
             self._succeeded = {name: at for name, at in self._succeeded.items() if at > now - COMPLETION_S}
             if any(at > now - SWEEP_S for at in self._succeeded.values()):
-                self._has_succeeded.set()  # A recent Job will probably complete soon, so skip the long wait.
+                self._retire_requested.set()  # A recent Job will probably complete soon, so skip the long wait.
 
     async def run(self) -> None:
-        """Sweep until cancelled."""
+        """Sweep periodically, or sooner after `sweep_soon`, until cancelled. A busy runner sweeps less often."""
         while True:
             try:
                 await self._sweep_all(await self._cluster.jobs(self._cluster.own_selector, _UNREPORTED))
             except KubeError as error:
                 _log.warning("sweep_failed", error=str(error))
-            await self._cluster.wait_for(self._due, SWEEP_S * self._cluster.pace)
-            await self._cluster.clock.sleep(_SETTLE_S)
+            await self._cluster.wait_for(self._sweep_requested, SWEEP_S * self._cluster.pace)
+            await self._cluster.clock.sleep(_SETTLE_S)  # Let the broker record the outcome that prompted the sweep.
 
     async def _sweep_all(self, jobs: Sequence[Mapping[str, Any]]) -> None:
         """Among the Jobs whose attempts have ended, stop the unfinished ones and retire the finished ones."""
-        finished: list[tuple[Live, str]] = []
+        finished: list[tuple[Live, str]] = []  # `_sweep` appends each finished Job and its outcome.
         try:
             await self._apply_to_each(lambda metadata: self._sweep(metadata, finished), jobs)
         except errors.AnvilError as error:
             _log.warning("sweep_failed", error=str(error))
-            # Failures normally come from the pod watch, which is checked only while an attempt follows a Job.
-            # None does while the broker is down, so list the failed pods instead.
+            # A pod's failure must be saved on its Job before the pod is deleted. The pod watch normally does that, but
+            # a stuck watch is detected only while attempts are running, and none are while the broker is down.
             async for pod in self._cluster.failed_pods():
                 self._failures.note(pod)
         await self._retire(finished)
@@ -131,7 +135,7 @@ class Cleaner:
         selected: list[Live] = []
 
         async def apply(metadata: Live) -> None:
-            """Run the action on one Job within the limit on concurrent requests, and select the Job if it says so."""
+            """Run the action on one Job, within the concurrency limit. Add the Job to `selected` on a true result."""
             async with self._cluster.cleanup_turns:
                 try:
                     if await action(metadata):
@@ -150,7 +154,7 @@ class Cleaner:
     async def stop_ended(self, predecessors: Sequence[Predecessor], scheduler: str | None) -> list[Live]:
         """Delete the unfinished Jobs of predecessors whose attempts have ended, and return the pods to wait for.
 
-        This looks at pods, because they can outlive a Job or a pool that someone has deleted.
+        The pods are listed separately, because they can outlive a Job or a pool that someone has deleted.
 
         Args:
             predecessors: The selectors of the pods that a new pod must not overlap with.
@@ -167,7 +171,7 @@ class Cleaner:
             for pod in await self._cluster.pods(selector):
                 if pod_status.is_finished(pod):
                     continue
-                # Two pods of one job must never overlap. Another job's pod counts only if it is being stopped.
+                # Always wait for the same job's pod. Wait for another job's only if it is terminating or should be.
                 if kind is Kind.OWN_JOB or pods.is_deleting(pod) or await self._has_ended(pod["metadata"]):
                     stopping.append(pod)
         return stopping
@@ -175,7 +179,8 @@ class Cleaner:
     async def _stop_jobs(self, selector: str, *, is_replaced: bool) -> None:
         """Delete the matching Jobs that are unfinished although their attempts have ended.
 
-        `is_replaced` means that the scheduler's policy is Replace, so that `_stop` may not spare a Job.
+        Some Jobs, such as those from before a restore of the broker's data, are normally allowed to finish.
+        `is_replaced` means that the scheduler's concurrency policy is Replace, which deletes those too.
         """
         has_stopped_any = False
         for metadata in await self._cluster.jobs(selector, _UNREPORTED):
@@ -220,14 +225,14 @@ class Cleaner:
             _log.warning("job_not_readable", kubernetes_job=metadata["name"], error=str(error))
             return False
 
-    async def _is_obsolete(self, metadata: Live) -> bool:
+    async def _needs_cleanup(self, metadata: Live) -> bool:
         """Return whether a Job still has to be cleaned up, and its attempt has ended."""
         is_ours = metadata["labels"].keys() & {render.TTL, render.KEEP}
         return bool(is_ours) and not metadata["deletionTimestamp"] and await self._has_ended(metadata)
 
     async def _find_obsolete(self, metadata: Live) -> Live | None:
         """Return the current state of a Job that is obsolete, unless it is left to `retire`."""
-        if metadata["name"] in self._succeeded or not await self._is_obsolete(metadata):
+        if metadata["name"] in self._succeeded or not await self._needs_cleanup(metadata):
             return None
         job = await self._cluster.find_job(metadata["name"])
         is_done = job is None or pods.is_deleting(job) or render.REPORTED in job["metadata"].get("labels", {})
@@ -288,12 +293,13 @@ class Cleaner:
         """
 
         async def report(metadata: Live) -> None:
+            """Label a Job as reported. Its TTL is set only now, so that it cannot expire with an unread outcome."""
             ttl = metadata["labels"].get(render.TTL, "")
             fields: dict[str, Any] = {"spec": {"ttlSecondsAfterFinished": int(ttl)}} if ttl.isdecimal() else {}
             labels = {render.REPORTED: "true", render.OUTCOME: outcome}
             await self._cluster.patch_job(metadata["name"], labels, **fields)
 
-        kept, excess = _split(jobs, int(limit)) if limit.isdecimal() else (jobs, [])
+        kept, excess = _split_newest(jobs, int(limit)) if limit.isdecimal() else (jobs, [])
         await self._apply_to_each(report, kept)
         if limit.isdecimal():
             # The history is read after the patches, so that the later of two concurrent batches sees both.
@@ -301,7 +307,7 @@ class Cleaner:
                 async with self._cluster.cleanup_turns:
                     history = await self._cluster.jobs(f"{render.HANDLER_HASH}={handler},{render.OUTCOME}={outcome}")
                 remaining = (job for job in history if not job["deletionTimestamp"])
-                _, oldest = _split(remaining, int(limit))
+                _, oldest = _split_newest(remaining, int(limit))
                 excess += oldest
             except KubeError as error:
                 _log.warning("sweep_failed", error=str(error))
@@ -309,7 +315,7 @@ class Cleaner:
         await self._apply_to_each(lambda metadata: self._cluster.delete_job(metadata, "Background"), excess)
 
 
-def _split(jobs: Iterable[Live], count: int) -> tuple[list[Live], list[Live]]:
+def _split_newest(jobs: Iterable[Live], count: int) -> tuple[list[Live], list[Live]]:
     """Return the newest Jobs, and the others."""
     ordered = sorted(jobs, key=lambda job: (job["creationTimestamp"], job["name"]), reverse=True)
     return ordered[:count], ordered[count:]

@@ -46,14 +46,16 @@ _log = structlog.get_logger("anvilmq.runner")
 
 
 class Cluster:
-    """Sends requests through `kube`, and holds the watch and log streams, which would each need a thread there.
+    """The Kubernetes client and the state that all of a runner's attempts share.
+
+    Ordinary requests go through `kube`. Watches and logs use aiohttp, because `kube` would need a thread per stream.
 
     Attributes:
         cleanup_turns: Limits clean-up to as many pending requests as one queue has, so that neither starves the other.
         clock: The runner's only source of time.
         handlers: The managed pool's handlers as of the last `read_pool`, by queue and job name.
         held: The Jobs that this runner's handlers are following, which a sweep does not clean up.
-        shared: The reads that attempts have in common. An argument named `since` is passed to it.
+        shared: A brief cache of reads. A method that takes `since` reuses a read that started after that time.
         turns: Limits the pending requests of each queue's attempts, so that other queues never wait behind all of them.
     """
 
@@ -61,7 +63,7 @@ class Cluster:
         self.clock = clock
         self.pool = pool
         self.kube = kube
-        # The managed runner also looks after the Jobs of a pool whose queues it has taken over.
+        # The runner of the operator's own pool selects the Jobs of every pool, because it can take over their queues.
         self.own_selector = POOL_LABEL if pool.name == MANAGED_POOL else f"{POOL_LABEL}={pool.name}"
         self._configuration = credentials.load(access)
         self.handlers: dict[tuple[str, str], dict[str, Any]] = {}
@@ -69,7 +71,7 @@ class Cluster:
         self.cleanup_turns = asyncio.Semaphore(BULK_LANE)
         self.held: list[str] = []
         self.shared = SharedReads(clock)
-        self._warned: set[str] = set()
+        self._uids_with_warnings: set[str] = set()
         self._warnings_due_at = 0.0
         self._session = aiohttp.ClientSession(
             self._configuration.host,
@@ -199,7 +201,7 @@ class Cluster:
             if started_at >= self._warnings_due_at:
                 listing = self.kube.list("Event", self.pool.namespace, field_selector=_START_WARNINGS)
                 try:
-                    self._warned = {event["involvedObject"].get("uid", "") async for event in listing}
+                    self._uids_with_warnings = {event["involvedObject"].get("uid", "") async for event in listing}
                 except KubeError as error:
                     _log.warning("events_not_read", error=str(error))
                 # The slower the list, the less often it is repeated, so that it takes about 5% of the time.
@@ -207,7 +209,7 @@ class Cluster:
                 self._warnings_due_at = started_at + min(duration_s * 20, _MAX_WARNING_AGE_S)
 
         await self.shared.read("warnings", read, since=since)
-        if subject["metadata"]["uid"] in self._warned:
+        if subject["metadata"]["uid"] in self._uids_with_warnings:
             return await observe.last_warning(self.kube, subject)
         return ""
 

@@ -30,7 +30,7 @@ async def find_unsettled(app: Anvil, shared: SharedReads, nodes: Lineage, since:
 
     Args:
         nodes: The path from the flow's root down to the step.
-        since: A shared read is accepted if it started after this time. None demands a new read.
+        since: Another attempt's read is reused if it started after this time. None demands a new read.
     """
     trees = [node.root for node in nodes]
     results = []
@@ -38,12 +38,14 @@ async def find_unsettled(app: Anvil, shared: SharedReads, nodes: Lineage, since:
         for graph, step in itertools.pairwise(trees):
             if not step.step.depends_on:
                 continue
-            # The dependencies of a loop or a template cannot change until it starts again, so its pods share a read.
             key = ("dependencies", step.job.job_id, step.job.started_at_ms)
             read = partial(_read_dependencies, app, step, graph.job.job_id)
+            # The dependencies of a loop or a template cannot change until it restarts, so a read of any age will do.
             is_loop_or_template = step.job.jobless
-            results.append(await shared.read(key, read, since=-math.inf if is_loop_or_template else since))
-        if _may_have_children(trees):
+            read_since = -math.inf if is_loop_or_template else since
+            results.append(await shared.read(key, read, since=read_since))
+        if _is_plain_job(trees):
+            # A job that is not a step or a loop item depends on its children, if it has any.
             own_job = trees[-1].job
             subtree = await _read(app, own_job.job_id)
             results += map(predecessors.unsettled_jobs, subtree.children)
@@ -54,15 +56,15 @@ async def find_unsettled(app: Anvil, shared: SharedReads, nodes: Lineage, since:
     return _union(results)
 
 
-def _may_have_children(trees: list[FlowTree]) -> bool:
-    """Return whether the last node of a path from the root is a plain job, which depends on any children it has.
+def _is_plain_job(path: list[FlowTree]) -> bool:
+    """Return whether a job is neither a step of a graph nor an item of a loop.
 
-    A plain job is neither a step of a graph nor an item of a loop.
+    `path` runs from the flow's root down to the job.
     """
-    if not trees:
+    if not path:
         return False
-    is_step = trees[-1].step.kind != STEP_KIND_UNSPECIFIED
-    is_loop_item = len(trees) > 1 and trees[-2].step.kind == STEP_KIND_FOR_EACH
+    is_step = path[-1].step.kind != STEP_KIND_UNSPECIFIED
+    is_loop_item = len(path) > 1 and path[-2].step.kind == STEP_KIND_FOR_EACH
     return not is_step and not is_loop_item
 
 

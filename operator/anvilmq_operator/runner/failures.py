@@ -60,8 +60,10 @@ class Failures:
     async def _save_all(self) -> None:
         """Annotate each Job that has an unsaved failure. A denied or invalid patch is logged and not repeated."""
         names = set(self._unsaved)
-        if not names.issubset(self._cluster.held):
-            # A watch that reconnects repeats old failed pods, so skip the Jobs that are already reported or gone.
+        are_all_followed_by_attempts = names.issubset(self._cluster.held)
+        if not are_all_followed_by_attempts:
+            # A watch that reconnects repeats old failed pods. Skip the Jobs that are gone, or whose REPORTED label
+            # shows that the broker no longer needs their outcome.
             unreported = await self._cluster.jobs(self._cluster.own_selector, f"!{attempt.REPORTED}")
             self._unsaved -= names - {metadata["name"] for metadata in unreported}
         for name in names & self._unsaved:

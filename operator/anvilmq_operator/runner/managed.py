@@ -42,7 +42,7 @@ class ManagedRunner:
             )
             handlers = self._cluster.handlers
             with_pods = {queue for (queue, _), handler in handlers.items() if "pod" in handler}
-            # A queue with a pod handler is detached, because its work runs outside this process.
+            # `detached` tells the broker that a queue's jobs run in pods, so they cannot have crashed this process.
             is_detached_by_queue = {queue: queue in with_pods for queue, _ in handlers}
             await self._worker.serve(is_detached_by_queue)
             await self._cluster.wait_for(self._pods.watches.pool_changed, RECHECK_S)
@@ -66,7 +66,10 @@ class ManagedRunner:
             return await sender.run(job, payload)
 
     async def _handler_for(self, job: Job) -> Handler:
-        """Return the version of the handler that runs this job. Raises Malformed or Release."""
+        """Return the version of the handler that runs this job. Raises Malformed, or Release to requeue the job.
+
+        During an outage, `patiently` retries each read, and `notes` shows the job as blocked until it succeeds.
+        """
         key = (job.queue, job.name)
         is_http = "http" in self._cluster.handlers.get(key, ())
         # The cached handlers can lag behind an edit, so read them again. An HTTP handler skips this, so that it works
@@ -83,7 +86,7 @@ class ManagedRunner:
             )
             notes.unblock()
             return model.parse(handler, Handler)
-        # A placeholder only keeps its queue in the pool, and must never run.
+        # A placeholder is a dummy handler that keeps a removed handler's queue in the pool. It must never run.
         if key not in self._cluster.handlers or PLACEHOLDER in job.name:
             raise Release(f"handler {job.name} has been removed", delay="10s")
         return model.parse(self._cluster.handlers[key], Handler)

@@ -52,6 +52,9 @@ class PodAttempt:
     A Job is the Kubernetes object, and `live` is its state in the API server. A job is the broker's unit of work, and
     `stored` is its state in the broker. A pod is disrupted if it is evicted, preempted or deleted.
 
+    `_waiter.request` repeats a call until the API server or the broker responds. `_notes.block` shows users why the job
+    is making no progress, `_notes.cause` is that message, and `_notes.unblock` clears it.
+
     Attributes:
         succeeded_job: The name of the Job, once its pod has succeeded.
     """
@@ -81,12 +84,12 @@ class PodAttempt:
         self._notes = notes
         self._waiter = waiter
         self._workspace = StepWorkspace(kubernetes, app, notes, job.flow_id or "")
-        self._start = StartReports(kubernetes, self._workspace, notes, waiter, handler.start_timeout_seconds)
+        self._start_reports = StartReports(kubernetes, self._workspace, notes, waiter, handler.start_timeout_seconds)
         self._stopping = Stopping(kubernetes, watches, cleaner, app, handler, job, notes, waiter)
         self._deadline = Deadline(handler.active_deadline_seconds, job, notes, self._clock.wall_ms)
         self._store_labels: dict[str, str] = {}
         self._log: PodLog | None = None
-        self._copies: list[asyncio.Task[None]] = []
+        self._log_tasks: list[asyncio.Task[None]] = []
         self._unstopped_job: str | None = None
         """The attempt's Job, for as long as it may have a running pod or start one."""
 
@@ -105,18 +108,22 @@ class PodAttempt:
 
     async def stop(self) -> None:
         """Delete the Job of a cancelled attempt, and wait until its pod has terminated or is given up as lost."""
-        await self._waiter.pause()  # This does not sleep. It only rules out reads from before the cancellation.
+        self._waiter.require_fresh_reads()  # A cached read from before the cancellation could miss the Job.
         await self._stopping.wait_for((predecessors.of_job(self._job.id),))
 
     async def close(self) -> None:
         """Stop reporting on the attempt."""
         self._notes.unblock()
-        for task in self._copies:
+        for task in self._log_tasks:
             task.cancel()
-        await asyncio.gather(*self._copies, return_exceptions=True)
+        await asyncio.gather(*self._log_tasks, return_exceptions=True)
 
     async def _read_job(self) -> types_pb2.Job:
-        """Return the job as the broker stores it. Also load the store's labels and the job's path in its flow."""
+        """Read the job from the broker and return it. Also set `_store_labels` and `_lineage`.
+
+        The store labels hold the ID of the broker's database, and go on each Job. The lineage is the path from the
+        flow's root down to this job. Attempts that start together share the reads for both.
+        """
         job = self._job
         waiter = self._waiter
         self._store_labels = await waiter.shared_read("store", self._cleaner.store_labels)
@@ -125,7 +132,6 @@ class PodAttempt:
                 lambda: lineage.fetch(self._app, self._cluster.shared.read, flow_id, job.id, waiter.since)
             )
         if self._lineage:
-            # The path runs from the flow's root down to this job.
             return self._lineage[-1].root.job
         # This also proves that the token can read jobs, without which no pod would ever be cleaned up.
         return await waiter.request(lambda: self._cleaner.fetch(job.id))
@@ -133,13 +139,15 @@ class PodAttempt:
     async def _end(self, error: HandlerFailed | None) -> None:
         """Wait a limited time for the attempt's pods to stop. If it has failed with `error`, stop them first."""
         if self._unstopped_job is not None:
+            # Holding the Job keeps the background clean-up from deleting it during the wait.
             with self._cluster.holding(self._unstopped_job):
                 await self._stopping.end(self._unstopped_job, error)
 
     async def _check_template_exists(self, error: HandlerFailed) -> None:
         """Raise HandlerRemoved in place of `error` if the step's FlowTemplate has been deleted or recreated.
 
-        Deleting a template also deletes its Jobs. An optional step must not tolerate that as its own failure.
+        Deleting a template also deletes its Jobs, which fails their attempts. After an ordinary failure of an optional
+        step, the flow would continue. HandlerRemoved fails the flow even then.
         """
         owner = self._handler.owner
         is_step = owner is not None and owner.kind == model.FLOW_TEMPLATE
@@ -147,10 +155,13 @@ class PodAttempt:
             raise HandlerRemoved(f"FlowTemplate {owner.name} was deleted: {error.reason}", permanent=True) from None
 
     async def _run_until_deadline(self, stored: types_pb2.Job, payload: bytes) -> object:
-        """Run the attempt within the handler's activeDeadlineSeconds, a limit that spans the job's attempts."""
+        """Run the attempt within the handler's activeDeadlineSeconds, a limit that spans the job's attempts.
+
+        A retryable failure is made permanent if the next attempt could not start before that deadline.
+        """
         try:
             async with time_limit(self._clock) as limit:
-                self._deadline.resume(stored)
+                self._deadline.resume(stored)  # An earlier attempt may have started the deadline.
                 self._apply_deadline(limit)
                 return await self._run_jobs(stored, payload, limit)
         except TimeoutError:
@@ -173,23 +184,25 @@ class PodAttempt:
     async def _run_jobs(self, stored: types_pb2.Job, payload: bytes, limit: TimeLimit) -> object:
         """Create or adopt a Job and return its result. After each disruption, start again with a new Job.
 
-        The Jobs of an attempt are numbered by `replacement`, which is 0 for the first.
+        The Jobs of an attempt are numbered by `replacement`, which is 0 for the first. A Job is adopted if an earlier
+        runner created it for the same attempt. `limit` is set to the job's deadline once a Job exists.
         """
         attempt = render.AttemptId(self._job.id, self._job.attempt, stored.starts_before_retry)
-        adopted = await self._find_adoptable(attempt)
-        replacement = adopted or 0
+        adopted_number = await self._find_adoptable(attempt)
+        replacement = adopted_number or 0
         while True:
             name = attempt.job_name(self._handler.name, replacement)
             try:
+                # Holding the Job keeps the background clean-up away from it. The view collects its watch events.
                 with self._cluster.holding(name), self._watches.view(name) as view:
-                    # A Job that has had a pod must not be created again after someone has deleted it.
-                    was_created = replacement == adopted or name == self._notes.progress.kubernetes_job
+                    # The progress names the last Job that had a pod. If someone deleted it, do not create it again.
+                    was_created = replacement == adopted_number or name == self._notes.progress.kubernetes_job
                     if not was_created:
                         is_first_pod = self._job.starts == 1 and not replacement
                         await self._stopping.wait_for_predecessors(self._lineage, is_first_pod=is_first_pod)
                         view.start(await self._create(attempt, replacement, payload, stored))
                     else:
-                        view.doubt()  # The view has missed the Job's earlier events.
+                        view.doubt()  # The view has missed the Job's earlier events, so force a fresh read.
                     self._unstopped_job = name
                     self._deadline.start()
                     self._apply_deadline(limit)
@@ -202,7 +215,7 @@ class PodAttempt:
                     raise HandlerFailed(f"{disrupted} before it finished") from None
                 self._notes.warn(f"{disrupted}, and will be replaced without using an attempt")
                 replacement += 1
-                await self._waiter.pause()  # This does not sleep. It only rules out earlier shared reads.
+                self._waiter.require_fresh_reads()
 
     async def _find_adoptable(self, attempt: render.AttemptId) -> int | None:
         """Return the replacement number of the attempt's latest Job. Its payload and template may be outdated."""
@@ -226,11 +239,11 @@ class PodAttempt:
                 # A deletion in the foreground would wait for a pod on a lost node.
                 await self._waiter.unless_refused(partial(self._cluster.delete_job, metadata, "Background"))
 
-    async def _has_owner(self) -> bool:
-        """Return whether a Job can be created, which requires that the handler's owner, if it has one, exists.
+    async def _refresh_owner(self) -> bool:
+        """Update the UID of the handler's owner. If the owner is missing, report the job as blocked and return False.
 
-        Kubernetes would delete a Job with a missing owner at once, so that is reported as blocking the attempt. An
-        owner that exists is copied to the handler, because a restored resource has a new UID.
+        The owner is the JobScheduler or FlowTemplate that defines the handler, if any, and it owns the Job too.
+        Kubernetes would delete a Job whose owner's UID is gone, and restoring a resource changes its UID.
         """
         if (owner := self._handler.owner) is None:
             return True
@@ -246,15 +259,17 @@ class PodAttempt:
     ) -> Live | None:
         """Create the Job and return it, or return None if it already exists.
 
-        An obstacle that can pass, such as a quota or an outage, is reported, and the request is repeated. Raises
+        A temporary obstacle, such as a quota or an outage, is reported, and the request is repeated. Raises
         HandlerFailed if the Job is invalid, the start timeout passes, or the job expires before its first pod.
+        `replacement` is the number of disrupted Jobs that the attempt has had.
         """
-        self._start.reset()
-        is_first_pod = stored.attempt == 1 and replacement == 0 and stored.starts_before_retry == 0
+        self._start_reports.reset()
+        was_retried_manually = stored.starts_before_retry != 0
+        is_first_pod = stored.attempt == 1 and replacement == 0 and not was_retried_manually
         while True:
             try:
-                async with self._waiter.turn():
-                    if await self._has_owner():
+                async with self._waiter.turn():  # Limits the queue's concurrent requests.
+                    if await self._refresh_owner():
                         job = self._render(attempt, replacement, payload)
                         if self._handler.workspace is not None:
                             await self._workspace.attach(
@@ -276,9 +291,9 @@ class PodAttempt:
                     self._notes.block("JobRefused", pods.without_subject(error.message) + remedy)
                 else:
                     self._notes.block("KubernetesUnavailable", f"waiting for the Kubernetes API: {error}")
-            self._start.check_timeout(self._notes.cause)
+            self._start_reports.check_timeout(self._notes.cause)
             # The delay grows with the wait, up to a limit.
-            delay_s = max(self._start.waited_s() / 4, cluster.RETRY_S)
+            delay_s = max(self._start_reports.waited_s() / 4, cluster.RETRY_S)
             await self._waiter.pause(min(delay_s, start_reports.RECHECK_S * 2))
             can_expire = is_first_pod and stored.expires_at_ms > 0
             if can_expire and stored.expires_at_ms <= self._clock.wall_ms():
@@ -287,7 +302,7 @@ class PodAttempt:
                 )
 
     def _render(self, attempt: render.AttemptId, replacement: int, payload: bytes) -> Live:
-        """Build the manifest of the attempt's Job."""
+        """Build the manifest of the attempt's Job. `replacement` is the number of disrupted Jobs before it."""
         return delivery.render(
             self._cluster.pool,
             self._handler,
@@ -305,19 +320,21 @@ class PodAttempt:
         """Watch a Job until it has an outcome, and return its pod's result.
 
         Meanwhile, report why the pod is slow to start or to finish. Raises HandlerFailed if the attempt fails, and
-        _Disrupted if the pod must be replaced.
+        _Disrupted if the pod must be replaced. If several apply, an undisrupted pod's success comes first, then a
+        pod's own failure, and then a disruption.
         """
         disruption = ""  # Describes the first disruption, once there has been one.
         disrupted_pods = set[str]()
         while True:
-            is_overdue = self._start.is_overdue()
+            is_overdue = self._start_reports.is_overdue()
             live, job_pods = await self._observe(name, view, must_read=bool(disruption) or is_overdue)
             live = await self._check_job(name, live, job_pods)
-            # Only a Job from version 0.2 has a podFailurePolicy, and it replaces a disrupted pod by itself.
-            if not disruption and "podFailurePolicy" not in live["spec"]:
+            # Only a Job that AnvilMQ 0.2 created has a podFailurePolicy.
+            replaces_own_pods = "podFailurePolicy" in live["spec"]
+            if not disruption and not replaces_own_pods:
                 disruption = attempts.disruption(live, job_pods)
                 if disruption and attempts.ending(live) is None:
-                    # A Job that was suspended would start another pod as soon as it is resumed.
+                    # Keep the unfinished Job from starting another pod, as a suspended one would when it is resumed.
                     await self._stopping.halt(name, {render.DISRUPTION: disruption})
             # Passing an empty Job judges each pod by its own status alone.
             disrupted_pods.update(pod["metadata"]["name"] for pod in job_pods if attempts.disruption({}, [pod]))
@@ -331,19 +348,19 @@ class PodAttempt:
                 return await self._succeed(live, job_pods, job_pods)
             elif attempts.ending(live) is not None or attempts.is_failure_due(live, job_pods):
                 raise await self._failure(live, job_pods)
-            elif self._start.is_waiting(job_pods):
-                await self._start.report(live, job_pods, view, is_overdue=is_overdue)
-                await self._waiter.pause(self._start.recheck_s(RECHECK_S), view.changed)
+            elif self._start_reports.is_waiting(job_pods):
+                await self._start_reports.report(live, job_pods, view, is_overdue=is_overdue)
+                await self._waiter.pause(self._start_reports.recheck_s(RECHECK_S), view.changed)
             else:
                 newest_pod = job_pods[-1]
                 self._check_running(live, newest_pod)
                 await self._waiter.pause(RECHECK_S, view.changed)
 
     async def _check_job(self, name: str, live: Live | None, job_pods: Sequence[Live]) -> Live:
-        """Process a new state of the Job, and return the Job with any pod failure that is not yet saved on it.
+        """Raise HandlerFailed if the Job was deleted, ran out of time, or records that a runner failed the attempt.
 
-        This also updates the Job's store labels, copies its log, and notes a failure of its newest pod. Raises
-        HandlerFailed if a runner has already failed the attempt, or the Job was deleted or ran out of time.
+        Otherwise, label the Job with the ID of the broker's database, keep copying its log, and return it. If its
+        newest pod has failed, the returned Job has an annotation that says so, even before that is saved.
         """
         if live is not None and attempts.ending(live) is not None and all(map(pod_status.is_finished, job_pods)):
             self._unstopped_job = None  # No pod is left to wait for.
@@ -355,7 +372,7 @@ class PodAttempt:
             raise HandlerFailed(f"Job {name} was deleted before it finished", permanent=is_final)
         has_store_labels = self._store_labels.items() <= live["metadata"]["labels"].items()
         if not has_store_labels:
-            # The Job predates an upgrade or a restore. From now on, this store decides when it stops.
+            # The Job predates an upgrade or a restore. Clean-up may spare a Job that has another database's ID.
             await self._waiter.unless_refused(lambda: self._cluster.patch_job(name, self._store_labels))
         self._copy_log(name, job_pods)
         if job_pods and not attempts.recorded_failure(live):
@@ -365,11 +382,14 @@ class PodAttempt:
         return self._failures.include_in(live)
 
     async def _wait_for_disrupted(self, view: JobView, job_pods: Sequence[Live], disruption: str) -> None:
-        """Pause once if a disrupted pod may still be running. Otherwise, finish its log and raise _Disrupted."""
+        """Raise _Disrupted once the disrupted pod has stopped or is considered lost, after copying the rest of its log.
+
+        While the pod may still be running, pause briefly and return, so that the caller checks again.
+        """
         if self._stopping.must_wait_for(job_pods):
             await self._waiter.pause(start_reports.RECHECK_S, view.changed)
             return
-        # A pod that is unfinished by now has been given up with its node, so no more of its log will arrive.
+        # A pod that is still unfinished is on a lost node, so no more of its log will arrive.
         is_lost = bool(job_pods) and not pod_status.is_finished(job_pods[-1])
         await self._drain_log(0 if is_lost else _LOG_DRAIN_S)
         raise _Disrupted(disruption)
@@ -386,8 +406,9 @@ class PodAttempt:
         if live is not None and not must_read and not view.is_doubtful:
             if attempts.is_under_way(live, job_pods):
                 return live, job_pods
-            is_alone = len(job_pods) == 1 and not pods.is_deleting(live)
-            if is_alone and attempts.has_succeeded(live, job_pods[0], self._clock.wall_ms()):
+            has_one_pod = len(job_pods) == 1
+            is_job_deleting = pods.is_deleting(live)
+            if has_one_pod and not is_job_deleting and attempts.has_succeeded(live, job_pods[0], self._clock.wall_ms()):
                 # Reading that one pod confirms a success, and is cheaper than reading the Job and listing its pods.
                 pod = await self._waiter.request(partial(self._cluster.find_pod, job_pods[0]["metadata"]["name"]))
                 if pod is not None and attempts.has_succeeded(live, pod, self._clock.wall_ms()):
@@ -404,23 +425,23 @@ class PodAttempt:
                 self._log.update(None)
             self._notes.progress.kubernetes_job = name
             self._log = PodLog(self._cluster, self._job, self._notes, latest)
-            self._copies.append(asyncio.create_task(self._log.copy()))
+            self._log_tasks.append(asyncio.create_task(self._log.copy()))
         if self._log is not None:
             self._log.update(latest)
 
     async def _drain_log(self, timeout_s: float) -> None:
         """Give the tasks that copy the pods' logs this long to finish, and then cancel them."""
-        if self._copies:
+        if self._log_tasks:
             with contextlib.suppress(TimeoutError):
                 async with time_limit(self._clock) as limit:
                     limit.expire_in(timeout_s)
-                    await asyncio.wait(self._copies)
-        for task in self._copies:
+                    await asyncio.wait(self._log_tasks)
+        for task in self._log_tasks:
             task.cancel()
 
     def _check_running(self, live: Live, pod: Live) -> None:
-        """End the wait for the pod's start, and report or clear a problem that may keep the pod from succeeding."""
-        self._start.reset()
+        """Reset the start timer of a running pod, and report or clear a problem that may keep it from succeeding."""
+        self._start_reports.reset()
         first_container = pod_status.main_containers(live["spec"]["template"])[0]
         if problem := attempts.running_problem(pod, first_container):
             self._notes.block(*problem)
@@ -430,12 +451,12 @@ class PodAttempt:
     async def _succeed(self, live: Live, job_pods: Sequence[Live], candidates: Sequence[Live]) -> object:
         """Record the Job's success, and return the result of the pod among `candidates` that has succeeded.
 
-        `candidates` are those of `job_pods` whose result may be used.
+        `candidates` is `job_pods`, or only the undisrupted ones, because a pod that is stopped can also exit with 0.
         """
         self._notes.unblock()
         self.succeeded_job = live["metadata"]["name"]
         if all(map(pod_status.is_finished, job_pods)):
-            self._unstopped_job = None
+            self._unstopped_job = None  # No pod is left to wait for.
         # Read the result first, because the pod could be deleted while the rest of its log is copied.
         result = await pod_results.read(
             self._cluster, self._job, self._notes, live, candidates, self._log, max_wait_s=self._log_max_wait_s()
@@ -444,9 +465,11 @@ class PodAttempt:
         return result
 
     async def _failure(self, live: Live, job_pods: Sequence[Live]) -> HandlerFailed:
-        """Return the error for a failed Job, with the last line of its log. The log is awaited only if it has ended."""
+        """Return the error for a failed Job, with the last line of its pod's log."""
         self._notes.unblock()
-        await self._drain_log(_LOG_DRAIN_S if all(map(pod_status.is_finished, job_pods)) else 0)
+        # The log of a running pod has no end to wait for.
+        have_pods_finished = all(map(pod_status.is_finished, job_pods))
+        await self._drain_log(_LOG_DRAIN_S if have_pods_finished else 0)
         failure = attempts.recorded_failure(live) or pod_status.failure(job_pods)
         return failure.as_error(self._handler, self._log.writer.last_line if self._log else "")
 
@@ -457,9 +480,11 @@ class PodAttempt:
         """
         timeout_at_s = self._job.deadline.timestamp() if self._job.deadline else None
         deadlines_s = (self._deadline.at_s, timeout_at_s)
-        margin_s = _DEADLINE_MARGIN_S + pod_results.LOG_TRIES * cluster.RETRY_S
+        final_tries_s = pod_results.LOG_TRIES * cluster.RETRY_S  # These tries follow the wait.
+        margin_s = _DEADLINE_MARGIN_S + final_tries_s
         times_left_s = [end_s - self._now_s() - margin_s for end_s in deadlines_s if end_s]
         return min([pod_results.LOG_OUTAGE_S, *times_left_s])
 
     def _now_s(self) -> float:
+        """Return the Unix time in seconds."""
         return self._clock.wall_ms() / 1_000

@@ -40,7 +40,7 @@ class PodLog:
         self._job = job
         self._pod = pod
         self._updated = asyncio.Event()
-        self._is_over = False
+        self._has_pod_ended = False
         is_adopted = notes.progress.pod == self.name
         self._positions = notes.progress.log_positions if is_adopted else {}
         self._has_prefix = len(pod["spec"]["containers"]) + len(pod["spec"].get("initContainers", ())) > 1
@@ -51,7 +51,7 @@ class PodLog:
     def update(self, pod: Live | None) -> None:
         """Record the pod's latest state. None means that it has been deleted or replaced."""
         self._pod = pod or self._pod
-        self._is_over = pod is None or pod_status.is_finished(pod)
+        self._has_pod_ended = pod is None or pod_status.is_finished(pod)
         # Wake every container's reader, and give them a new event for the next update.
         self._updated.set()
         self._updated = asyncio.Event()
@@ -71,20 +71,24 @@ class PodLog:
             self.writer.flush()
 
     async def _follow(self, container: str, *, restarts: bool = False) -> None:
-        """Copy one container's output until it has ended. `restarts` means that it can run again after it exits."""
+        """Copy one container's output until it has ended. `restarts` means that it can run again after it exits.
+
+        A failed read is repeated. Once the container has ended, `_FINAL_TRIES` failures in a row end the copying.
+        """
         failures = 0
         while True:
             updated = self._updated  # Taken before the read, so that an update during the read is not missed.
             state = pod_status.container_state(self._pod, container)
-            is_last = self._is_over or ("terminated" in state and not restarts)
+            is_final_read = self._has_pod_ended or ("terminated" in state and not restarts)
             has_started = bool(state.keys() - {"waiting"})
-            error = await self._read(container, follow=not is_last) if has_started else ""
+            error = await self._read(container, follow=not is_final_read) if has_started else ""
             failures = failures + 1 if error else 0
             if failures == _FINAL_TRIES:
                 self._job.log(f"cannot read the log of container {container}: {error}", level="warning")
-            if is_last and (not error or failures >= _FINAL_TRIES):
+            if is_final_read and (not error or failures >= _FINAL_TRIES):
                 return
-            # A stream also ends when the log is rotated or the kubelet is busy, without any change to the pod.
+            # Read again when the pod changes, or else after a delay. A stream can end without a change to the pod,
+            # when the log is rotated or the kubelet is busy.
             with contextlib.suppress(TimeoutError):
                 async with time_limit(self._cluster.clock) as limit:
                     limit.expire_in(RETRY_S)

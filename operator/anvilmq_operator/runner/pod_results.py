@@ -1,4 +1,4 @@
-"""Reads the result of a pod that has succeeded. One that may be damaged is reported as unavailable, and never used."""
+"""Reads the result of a pod that has succeeded. A result that may be damaged is reported as unavailable."""
 
 from __future__ import annotations
 
@@ -53,9 +53,11 @@ async def read(
         results.warn_of_killed_processes(pod, notes)
         if source not in results.FROM_LOG:
             return results.from_message(job, pod, container, source)
-        copied = log.last_lines if log else {}
-        line, longest = await _last_line(kubernetes, notes, pod["metadata"]["name"], container, copied, max_wait_s)
-        return results.from_last_line(notes, pod, line, longest, source)
+        copied_lines = log.last_lines if log else {}  # A match with the copied log saves a second read.
+        name = pod["metadata"]["name"]
+        line, longest_length = await _last_line(kubernetes, notes, name, container, copied_lines, max_wait_s)
+        # The runtime splits long lines, so after a long line, the last one may be only a fragment.
+        return results.from_last_line(notes, pod, line, longest_length, source)
     except results.Unusable as error:
         return output.unavailable(job, str(error))
 
@@ -65,8 +67,8 @@ async def _last_line(
 ) -> tuple[bytes, int]:
     """Return the container's last line, and the length of the longest line that was read before it.
 
-    `copied` has the last line of each container as it was copied to the job's log. A failed read is repeated up to
-    LOG_TRIES times, and an outage uses no tries until `max_wait_s` has passed. Raises results.Unusable.
+    `copied` has the last line of each container as it was copied to the job's log. Raises results.Unusable after
+    LOG_TRIES failed reads. Reads that fail because of an outage are counted only once `max_wait_s` has passed.
     """
     query = {"container": container, "timestamps": "true"}
     tries = 0
@@ -76,8 +78,8 @@ async def _last_line(
         try:
             scan = await _scan_tail(kubernetes, pod, query, copied)
             count, last, longest = scan
-            # The API server ends a broken stream like a complete one, so only a second read can confirm the end.
-            # The copy to the job's log is such a read.
+            # A stream that was cut short looks complete, so two reads must agree. The copy to the job's log counts as
+            # one of them.
             matches_copy = bool(last) and last == copied.get(container)
             if not matches_copy and scan != await _scan_tail(kubernetes, pod, query, {}):
                 problem = "two reads of it differ"
@@ -119,7 +121,7 @@ async def _scan_tail(
 
 async def _scan(kubernetes: Cluster, pod: str, query: Mapping[str, str]) -> tuple[int, bytes, int]:
     """Return the number of lines, the last line, and the length of the longest line before it."""
-    splitter = output.LineSplitter(MAX_RESULT_BYTES + 100)
+    splitter = output.LineSplitter(MAX_RESULT_BYTES + 100)  # Cuts longer lines. The margin covers the timestamp.
     count = 0
     last = b""
     longest = 0

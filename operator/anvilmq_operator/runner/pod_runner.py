@@ -36,6 +36,7 @@ async def started(pool: Pool, access: Access, app: Anvil, clock: Clock) -> Async
             loops = (watches.run(), failures.run(), cleaner.run(), cleaner.retire())
             background = [tasks.create_task(loop) for loop in loops]
             if pool.name == MANAGED_POOL:
+                # Only the runner of the operator's own pool deletes the volumes of finished flows.
                 background.append(tasks.create_task(workspaces.collect(cluster, cleaner)))
             yield PodRunner(cluster, watches, cleaner, failures, app, tasks)
             for task in background:
@@ -65,6 +66,7 @@ class PodRunner:
         self._failures = failures
         self._app = app
         self._stopping = asyncio.get_running_loop().create_future()
+        """Resolved by `hand_over`, when the runner stops."""
 
     @property
     def is_busy(self) -> bool:
@@ -80,13 +82,16 @@ class PodRunner:
         """Return the function that runs the handler's jobs."""
 
         async def run(job: Job, payload: bytes) -> object:
-            """Run one attempt in a pod, and then schedule the clean-up of its Job."""
+            """Run one attempt in a pod, and then schedule the clean-up of its Job.
+
+            If the runner stops first, `_until_handover` releases the job and leaves the pod for the next runner.
+            """
             attempt = PodAttempt(self.cluster, self.watches, self._cleaner, self._failures, self._app, handler, job)
             try:
                 return await self._until_handover(attempt.run(payload))
             except asyncio.CancelledError:
-                # Stop the pod before the cancellation is reported. The broker cannot see pods, and starts the flow's
-                # clean-up steps, or frees its slot, as soon as this job is not active.
+                # Stop the pod before the cancellation is reported. The broker cannot see pods, so as soon as this job
+                # ends, it starts the flow's clean-up steps or lets another run take the flow's concurrency slot.
                 if job.flow_id and job.cause == "cancel_requested":
                     await self._until_handover(attempt.stop())
                 raise

@@ -1,4 +1,7 @@
-"""Lists the pods that a new pod follows, without I/O. It must not start while one whose attempt has ended may run."""
+"""Builds the label selectors, called predecessors, for the earlier pods that a new pod may have to wait for.
+
+A pod can keep running after its attempt has ended in the broker. A related pod must not start until it has stopped.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +17,12 @@ from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_FOR_EACH, FlowTree
 
 WIDE_LOOP: Final = 10
-"""In a loop that runs this many items at a time, an item does not follow the other items of its run."""
+"""In a loop that runs this many items at a time, an item does not wait for the other items of its run."""
 _MAX_LISTED_JOBS: Final = 50
 
 
 class Kind(enum.Enum):
-    """Why a pod follows others."""
+    """Why a pod waits for others."""
 
     OWN_JOB = enum.auto()
     GROUP = enum.auto()
@@ -55,8 +58,8 @@ def find(job: Job, nodes: Lineage, unsettled: Collection[str] | None, *, is_firs
     """
     labels = attempt.relations(job.id, job.queue, job.group_id, job.scheduler)
     whole_flow = f"{attempt.FLOW_ID}={job.flow_id}"
-    is_wide = _width(nodes) >= WIDE_LOOP
-    # A clean-up step follows the pods of the graph that it cleans up after.
+    is_in_wide_loop = _width(nodes) >= WIDE_LOOP
+    # A clean-up step waits for the pods of the graph that it cleans up after.
     predecessors = [Predecessor(Kind.CLEANUP, selector) for selector in lineage.cleaned_graphs(nodes)]
     if not is_first_pod:
         predecessors.append(of_job(job.id))
@@ -64,20 +67,21 @@ def find(job: Job, nodes: Lineage, unsettled: Collection[str] | None, *, is_firs
         predecessors.append(Predecessor(Kind.GROUP, f"{attempt.GROUP_HASH}={labels[attempt.GROUP_HASH]}"))
     if job.scheduler:
         selector = f"{attempt.SCHEDULER_HASH}={labels[attempt.SCHEDULER_HASH]}"
-        if is_wide:
-            # Otherwise, each item would ask the broker about every other item that is running.
+        if is_in_wide_loop:
+            # Leave out the job's own flow, or each item would ask the broker about every other running item.
             selector += f",{attempt.FLOW_ID}!={job.flow_id}"
         predecessors.append(Predecessor(Kind.SCHEDULER, selector))
     for slot, holder in attempt.slot_labels(job.headers).items():
-        # Select the pods that have this slot's label, but belong to another holder of the slot.
+        # The job's run holds this slot of a concurrency limit. Select the pods of other runs that held the same slot.
         predecessors.append(Predecessor(Kind.SLOT, f"{slot},{slot}!={holder}"))
-    # If the dependencies are unknown, or too many for one selector, the whole flow stands in for them.
+    # If the dependencies are unknown, or too many for one selector, select the whole flow instead.
     if unsettled is None or len(unsettled) > _MAX_LISTED_JOBS:
         predecessors.append(Predecessor(Kind.DEPENDENCY, whole_flow))
     elif unsettled:
         predecessors.append(Predecessor(Kind.DEPENDENCY, f"{attempt.JOB_ID} in ({','.join(sorted(unsettled))})"))
     was_retried_manually = bool(nodes) and nodes[-1].root.job.starts_before_retry != 0
-    if was_retried_manually and not is_wide:
+    if was_retried_manually and not is_in_wide_loop:
+        # A retry can restart a step while the pod of a later step is still terminating.
         predecessors.append(Predecessor(Kind.RETRIED_RUN, whole_flow))
     return tuple(predecessors)
 

@@ -67,14 +67,15 @@ async def running(
     async with contextlib.AsyncExitStack() as stack:
         pods: PodRunner | None = None
         worker: Worker | SharedWorker
-        # Without configured handlers, they are read from the pool later, and may need pods.
-        if not config.handlers or any(handler.pod is not None for handler in config.handlers):
+        # A config without handlers means that they are read from the WorkerPool later, so any of them may run pods.
+        may_run_pods = not config.handlers or any(handler.pod is not None for handler in config.handlers)
+        if may_run_pods:
             # Deferred so that a pool with only HTTP handlers does not load the Kubernetes client.
             from anvilmq_operator.runner import managed, pod_runner
 
             pods = await stack.enter_async_context(pod_runner.started(config.pool, access, app, clock))
-        # In a managed pool with pods, ManagedRunner loads each handler on demand instead.
-        if pods is None or not is_managed:
+        loads_handlers_on_demand = is_managed and pods is not None  # ManagedRunner does that below.
+        if not loads_handlers_on_demand:
             _define_handlers(app, config, pods, stack)
         if is_managed:
             # The memory limit decides how many jobs can run across all queues.
@@ -84,12 +85,13 @@ async def running(
             )
             stack.push_async_callback(worker.stop)
             if pods is None:
-                # False means that a queue is not detached, because HTTP handlers run in this process.
+                # Each value says whether the queue's jobs run outside this process, which HTTP handlers do not.
                 await worker.serve({queue: False for handler in config.handlers for queue in handler.queues})
             else:
                 following = pods.tasks.create_task(managed.ManagedRunner(app, worker, pods).follow())
                 stack.callback(following.cancel)
         else:
+            # One of the worker's pools serves at most MAX_QUEUES queues. `detached` means that the jobs run in pods.
             pools = [
                 Pool(config.queues[first : first + MAX_QUEUES], config.concurrency, detached=pods is not None)
                 for first in range(0, len(config.queues), MAX_QUEUES)
@@ -134,8 +136,8 @@ async def _shut_down(
 ) -> None:
     """Once `stopping` is set, stop taking jobs, and release those with pods for the next runner to adopt."""
     await stopping.wait()
-    # Upgrading the chart replaces the broker and the runner together. A release that cannot reach the broker would
-    # count as a stall, so wait for the worker to reconnect.
+    # Upgrading the chart replaces the broker and the runner together. If a job's release cannot reach the broker, its
+    # lease expires, which counts against the job as a stall. So wait for the worker to reconnect.
     give_up_ms = clock.monotonic_ms() + pool.HANDOVER_S * 1_000
     while pods is not None and pods.is_busy and not worker.ready and clock.monotonic_ms() < give_up_ms:
         await clock.sleep(0.1)

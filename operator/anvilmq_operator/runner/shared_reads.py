@@ -63,10 +63,11 @@ class SharedReads:
         read.callers += 1
         try:
             async with read.lock:
-                # A caller that is repeating a failed read must not get the same error again.
+                # Reuse an error only if its call started after this caller arrived, so that a retry makes a new call.
                 if since is None or isinstance(read.outcome, Exception):
                     since = now
-                if read.started_at <= since:
+                is_outdated = read.started_at <= since
+                if is_outdated:
                     await self._clock.sleep(max(read.started_at + interval_s - self.now(), 0))
                     started_at = self.now()
                     try:

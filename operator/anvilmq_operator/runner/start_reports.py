@@ -22,7 +22,7 @@ SLOW_START_S: Final = 30.0
 
 
 class StartReports:
-    """Measures how long a pod has been waiting to start."""
+    """Measures how long a pod has been waiting to start, and reports the cause as the job's blocking reason."""
 
     def __init__(
         self, cluster: Cluster, workspace: StepWorkspace, notes: Notes, waiter: Waiter, timeout_s: int
@@ -32,8 +32,8 @@ class StartReports:
         self._notes = notes
         self._waiter = waiter
         self._timeout_s = timeout_s
-        self._began_at: float | None = None
-        self._started_pod: str | None = None
+        self._wait_began_at: float | None = None
+        self._started_pod_uid: str | None = None
 
     def is_waiting(self, job_pods: Sequence[Live]) -> bool:
         """Return whether a Job's latest pod has yet to start.
@@ -45,19 +45,19 @@ class StartReports:
             return True
         pod = job_pods[-1]
         if attempts.has_started(pod):
-            self._started_pod = pod["metadata"]["uid"]
-        return pod["metadata"]["uid"] != self._started_pod and attempts.is_starting(pod)
+            self._started_pod_uid = pod["metadata"]["uid"]
+        return pod["metadata"]["uid"] != self._started_pod_uid and attempts.is_starting(pod)
 
     def reset(self) -> None:
         """End the current wait."""
-        self._began_at = None
+        self._wait_began_at = None
 
     def waited_s(self) -> float:
         """Return the length of the current wait, which starts with the first call."""
         now = self._cluster.now()
-        if self._began_at is None:
-            self._began_at = now
-        return now - self._began_at
+        if self._wait_began_at is None:
+            self._wait_began_at = now
+        return now - self._wait_began_at
 
     def is_overdue(self) -> bool:
         """Return whether the wait has reached the start timeout. A timeout of 0 means no limit."""
@@ -70,13 +70,18 @@ class StartReports:
 
     def recheck_s(self, longest_s: float) -> float:
         """Return the time until the next report. It grows with the wait, up to `longest_s` and any start timeout."""
-        interval_s = max(RECHECK_S * self._cluster.pace, self.waited_s() / 20)
+        shortest_s = RECHECK_S * self._cluster.pace  # The pace is a factor that grows with the runner's load.
+        interval_s = max(shortest_s, self.waited_s() / 20)
         if self._timeout_s:
             interval_s = min(interval_s, self._timeout_s)
         return min(interval_s, longest_s)
 
     async def report(self, job: Live, job_pods: Sequence[Live], view: JobView, *, is_overdue: bool) -> None:
-        """Report what delays the Job's pod. Raise HandlerFailed if the wait was overdue when the pods were read."""
+        """Report what delays the Job's pod, unless `view`, which a watch keeps current, shows that it has started.
+
+        `is_overdue` means that the start timeout had passed before `job_pods` were read. Only then is HandlerFailed
+        raised, so that an outdated read cannot fail a pod that started in time.
+        """
         cause = await self._find_cause(job, job_pods[-1] if job_pods else None)
         # The pod may have started during the requests for the cause.
         if not self.is_waiting(view.pods):
@@ -91,9 +96,10 @@ class StartReports:
     async def _find_cause(self, job: Live, pod: Live | None) -> str:
         """Return why a Job's pod has not started, or an empty string. `pod` is None if there is none yet.
 
-        The sources that cost requests are consulted only after a few seconds, or to improve on a known cause.
+        The pod's status is checked first. The workspace's claim and the Events cost requests, so they are read only
+        after a few seconds of waiting. The claim is also read as soon as the status shows a problem.
         """
-        recently = self._cluster.now() - RECHECK_S / 2
+        since = self._cluster.now() - RECHECK_S / 2  # Cached reads are accepted if they started after this time.
         waited_s = self.waited_s()
         if pod is not None:
             cause = attempts.start_problem(pod)
@@ -101,10 +107,10 @@ class StartReports:
             cause = "the Job is suspended" if job["spec"].get("suspend") else ""
         if cause or waited_s >= RECHECK_S:
             # A problem with the workspace's claim is more specific than the pod's own status.
-            cause = await self._waiter.request(lambda: self._workspace.start_problem(job, recently)) or cause
+            cause = await self._waiter.request(lambda: self._workspace.start_problem(job, since)) or cause
         # Events are read earlier if the start timeout is shorter, so that its error can name a cause.
         if not cause and waited_s >= min(RECHECK_S, self._timeout_s or RECHECK_S):
-            warning = await self._waiter.request(lambda: self._cluster.last_warning(pod or job, recently))
+            warning = await self._waiter.request(lambda: self._cluster.last_warning(pod or job, since))
             cause = pods.without_subject(warning)
         if not cause and waited_s >= SLOW_START_S:
             node = pod["spec"].get("nodeName") if pod else None

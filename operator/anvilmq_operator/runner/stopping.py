@@ -1,4 +1,4 @@
-"""Makes an attempt wait for pods to stop: those that it follows before it starts, and its own before it reports."""
+"""Makes an attempt wait for earlier pods to stop before it starts, and for its own before it reports its outcome."""
 
 from __future__ import annotations
 
@@ -34,8 +34,9 @@ _TIMEOUT_MARGIN_S: Final = 2.0
 class Stopping:
     """Waits for pods to stop on behalf of one attempt.
 
-    A predecessor selects pods that the attempt's pod must not overlap with once their own attempts have ended. A pod
-    is lost if it has not terminated `lostPodTimeoutSeconds` after it should have.
+    A pod can keep running after its attempt has ended in the broker, for example after a cancellation. A predecessor is
+    a label selector for related pods, such as those of the same job or group, whose leftovers a new pod must wait for.
+    A pod is lost if it has not terminated `lostPodTimeoutSeconds` after it should have.
     """
 
     def __init__(
@@ -64,9 +65,10 @@ class Stopping:
         await self.wait_for(predecessors.find(self._job, nodes, unsettled, is_first_pod=is_first_pod))
 
     async def wait_for(self, earlier: tuple[Predecessor, ...]) -> None:
-        """Stop the ended attempts among some predecessors, and wait until their pods have terminated or are lost."""
+        """Delete the matching Jobs that outlived their attempts, and wait until their pods terminate or are lost."""
         if not earlier:
             return
+        # Only a flow's clean-up (`finally`) step has predecessors of this kind.
         is_cleanup = any(one.kind is Kind.CLEANUP for one in earlier)
         stop = partial(self._cleaner.stop_ended, earlier, self._job.scheduler)
         while True:
@@ -85,7 +87,11 @@ class Stopping:
         return await self._waiter.unless_refused(change)
 
     async def end(self, job_name: str, error: HandlerFailed | None) -> None:
-        """Wait for a limited time until a Job's pods have terminated. If the attempt has failed, stop them first."""
+        """Wait for a limited time until a Job's pods have terminated.
+
+        If the attempt has failed, first stop the pods and save `error` on the Job, so that a runner that adopts the Job
+        reports the same error.
+        """
         with contextlib.suppress(TimeoutError):
             async with time_limit(self._cluster.clock) as limit:
                 limit.expire_in(self._max_wait_s())
@@ -93,22 +99,24 @@ class Stopping:
                 while True:
                     listed = await self._waiter.request(lambda: self._cluster.pods(f"{attempt.JOB_NAME}={job_name}"))
                     # Unless the Job was halted, only a pod that is being deleted is sure to stop.
-                    if not self.must_wait_for([pod for pod in listed if is_halted or pods.is_deleting(pod)]):
+                    stopping = [pod for pod in listed if is_halted or pods.is_deleting(pod)]
+                    if not self.must_wait_for(stopping):
                         return
                     await self._waiter.pause(cluster.RETRY_S)
 
     def must_wait_for(self, stopping: Sequence[Live], *, is_cleanup: bool = False) -> bool:
         """Return whether one of the pods may still be running, and if so, report that it blocks the attempt.
 
-        A lost pod only causes a warning. `is_cleanup` means that the waiting job is a clean-up step.
+        A lost pod only causes a warning. `is_cleanup` means that the waiting job is a flow's clean-up step. Such a step
+        reports CleanupDeferred, which makes the broker restart the flow's time limit for clean-up, but only if the wait
+        is sure to end.
         """
         timeout_s = self._handler.lost_pod_timeout_seconds
         now_ms = self._cluster.clock.wall_ms()
         for pod in stopping:
             subject = f"pod {pod['metadata']['name']} on node {pod['spec'].get('nodeName', 'none')}"
             if attempts.may_be_running(pod, timeout_s, now_ms):
-                # CleanupDeferred restarts the time limit of clean-up, so it is only for a wait that is sure to end.
-                # A timeout of 0 never gives a pod up, so 1 second is used to tell whether the pod is overdue.
+                # A timeout of 0 means waiting forever, so then a pod that is 1 second overdue may never end.
                 will_end = pods.is_deleting(pod) and attempts.may_be_running(pod, timeout_s or 1, now_ms)
                 reason = "CleanupDeferred" if is_cleanup and will_end else "PodTerminating"
                 self._notes.block(reason, f"waiting for {subject} to terminate{_orphan_remedy(pod)}")
@@ -118,12 +126,13 @@ class Stopping:
         return False
 
     def _max_wait_s(self) -> float:
-        """Return how long an outcome may wait for the pod to terminate: its grace period plus a margin."""
+        """Return how long to wait for the pod to terminate before reporting: its grace period plus a margin."""
         grace_s = (self._handler.pod or {}).get("spec", {}).get("terminationGracePeriodSeconds")
         wait_s = REPORT_AFTER_S + (grace_s if isinstance(grace_s, int) else _DEFAULT_GRACE_S)
         if self._job.deadline is None:
             return wait_s
-        # Report before the attempt times out, which would replace its outcome. Later pods still wait for this one.
+        # Report before the attempt times out, or the broker would record a timeout instead of the real outcome.
+        # Reporting early is safe, because a retry waits for this pod before it starts its own.
         left_s = self._job.deadline.timestamp() - self._cluster.clock.wall_ms() / 1_000
         return min(wait_s, left_s - _TIMEOUT_MARGIN_S)
 
@@ -134,9 +143,10 @@ class Stopping:
         unsettled = await dependencies.find_unsettled(self._app, self._cluster.shared, nodes, self._waiter.since)
         if unsettled is None:
             return None
-        # A job that was deleted by force, or by a retry of its loop, may have been a dependency, so it counts as one.
+        # A job that was deleted from the broker can leave a pod. It may have been a dependency, so it counts as one.
         for job_id in self._watches.unfollowed_jobs(self._job.flow_id):
-            # Most of these run in other replicas. Any cached answer will do, or each item of a loop would ask again.
+            # Most of these jobs still exist, and run in other runner replicas. Accept a cached answer of any age,
+            # so that the items of a loop do not each ask the broker about them.
             read = partial(self._is_removed, job_id)
             if await self._cluster.shared.read(("removed", job_id), read, since=-math.inf):
                 unsettled.add(job_id)

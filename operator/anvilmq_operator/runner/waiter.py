@@ -14,9 +14,10 @@ T = TypeVar("T")
 
 
 class Waiter:
-    """Repeats an attempt's requests, and knows how old a shared read may be.
+    """Retries an attempt's requests to the API server and the broker, and decides how fresh their results must be.
 
-    Each request takes a turn, which is a place in the semaphore that limits the pending requests of its queue.
+    Each request takes a turn, which is a place in the semaphore that limits the pending requests of its queue. A shared
+    read is a request whose result is cached briefly for other attempts.
 
     Attributes:
         since: The attempt accepts a shared read that started after this time. None demands a new read.
@@ -32,16 +33,20 @@ class Waiter:
         """Return the queue's semaphore. Code that holds it must not call `request`, which takes another turn."""
         return self._cluster.turns[self._queue]
 
-    async def pause(self, seconds: float = 0.0, until: asyncio.Event | None = None) -> None:
-        """Sleep for `seconds`, or until the event is set. From then on, the attempt accepts no earlier shared read."""
+    def require_fresh_reads(self) -> None:
+        """From now on, accept no shared read that started before the attempt asked for it."""
         self.since = None
+
+    async def pause(self, seconds: float, until: asyncio.Event | None = None) -> None:
+        """Sleep for `seconds`, or until the event is set. Cached results are outdated by then, so stop using them."""
+        self.require_fresh_reads()
         if until is not None:
             await self._cluster.wait_for(until, seconds)
         elif seconds:
             await self._cluster.clock.sleep(seconds)
 
     async def request(self, call: Callable[[], Awaitable[T]]) -> T:
-        """Make a call in turn, and repeat it until the API server or the broker responds."""
+        """Make a call under the queue's semaphore, and repeat it until the API server or the broker responds."""
 
         async def in_turn() -> T:
             async with self.turn():
@@ -73,5 +78,5 @@ class Waiter:
 
     def _on_error(self, reason: str, message: str) -> None:
         """Report an outage as blocking the attempt, and accept no shared read from before it."""
-        self.since = None
+        self.require_fresh_reads()
         self._notes.block(reason, message)

@@ -159,7 +159,10 @@ class Watches:
                 view.update(kind, event["object"])
 
     def _index(self, pod: Live, *, is_gone: bool) -> None:
-        """Add a flow's pod to the index of unfinished pods, or remove it once it has finished or is gone."""
+        """Add a flow's pod to the index of unfinished pods, or remove it once it has finished or is gone.
+
+        The index maps a flow ID and a pod name to the Kubernetes Job's name and the broker job's ID.
+        """
         name = pod["metadata"]["name"]
         labels = pod["metadata"].get("labels", {})
         if (flow_id := labels.get(attempt.FLOW_ID)) is None:
@@ -174,25 +177,27 @@ class Watches:
     async def _check(self, kind: str, selector: str) -> bool:
         """Compare the views with a fresh list, and return False if the watch has missed a change.
 
-        A view that differs from the list is marked as doubtful, so that its attempt reads the state again.
+        The resource versions are compared. A view that differs from the list is marked as doubtful, so that its attempt
+        reads the state again. `kind` is "Job" or "Pod".
         """
         views = ((name, view) for name, group in self._views.items() for view in group if not view.is_doubtful)
-        before = [(name, view, view.updates[kind], view.versions(kind)) for name, view in views]
-        if not before:
+        snapshots = [(name, view, view.updates[kind], view.versions(kind)) for name, view in views]
+        if not snapshots:
             return True
         try:
             listed = await self._list_versions(kind, selector)
         except KubeError:
             # A restart of the watch would not help. Make each attempt read for itself, so that it reports the outage.
-            for _, view, *_ in before:
+            for _, view, *_ in snapshots:
                 view.doubt()
             return True
         await self._cluster.clock.sleep(cluster.RETRY_S)  # The events that were on their way arrive in this time.
         is_current = True
-        for name, view, updates, versions in before:
+        for name, view, updates, versions in snapshots:
             # A view that has changed since the snapshot cannot be compared with the list.
             has_news = view.is_doubtful or view.updates[kind] != updates or view.versions(kind) != versions
-            if name in self._views and not has_news and listed[name] != versions:
+            is_still_followed = name in self._views
+            if is_still_followed and not has_news and listed[name] != versions:
                 view.doubt()
                 is_current = False
         return is_current

@@ -1,4 +1,7 @@
-"""Creates a workspace's claim, keeps steps from starting on one that lacks earlier files, and deletes it afterwards."""
+"""Creates and deletes the PersistentVolumeClaim of a workspace, which is a volume that the steps of a flow share.
+
+A step does not start if the claim that held an earlier step's files has been lost.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +66,8 @@ class StepWorkspace:
     """Gives the Jobs of one attempt their claim. Its methods raise KubeError and HandlerFailed.
 
     A scope is the part of a flow that shares one PersistentVolumeClaim: the whole flow, or a nested run with a private
-    workspace. The claim's owner is a Job with the same name, whose labels hold the workspace's state.
+    workspace. The claim's owner is a Job with the same name that never has a pod. Its labels hold the workspace's
+    state, and deleting it deletes the claim.
     """
 
     def __init__(self, cluster: Cluster, app: Anvil, notes: Notes, flow_id: str) -> None:
@@ -83,25 +87,26 @@ class StepWorkspace:
     ) -> None:
         """Find or create the claim, mount it in a Job's manifest, and record its UID in the broker.
 
-        Also raises NotReady.
+        Raises NotReady if the claim cannot be created yet.
 
         Args:
             nodes: The path from the flow's root down to the step.
-            since: A shared read is accepted if it started after this time. None demands a new read.
+            since: Another attempt's read is reused if it started after this time. None demands a new read.
             is_replacement: Whether the Job replaces one whose pod was disrupted, and so needs the same claim.
         """
         assert handler.workspace is not None
         if not nodes or nodes[0].root.job.job_id != self._flow_id:
             problem = "a pod with a workspace runs only in a flow that its runner can read; run its template"
             raise HandlerFailed(problem, permanent=True)
-        progress = self._notes.progress
+        previous_claim_uid = self._notes.progress.workspace
         path = handler.workspace.mount_path
-        if is_replacement and progress.workspace:
-            claim = await self._require(progress.workspace)
+        if is_replacement and previous_claim_uid:
+            claim = await self._require(previous_claim_uid)
         else:
             find_template = partial(self._cluster.find_shared, model.FLOW_TEMPLATE, since=since)
             scope = await self._patiently(lambda: workspace_scope.find(find_template, self._app, handler, nodes))
             self._scope_id = scope.id
+            # Steps that start together wait for the first one to create the claim.
             async with _LOCKS.setdefault(scope.id, asyncio.Lock()):
                 claim = await self._provide(job, scope, path, since)
         self._mount(job, path, claim["spec"]["accessModes"])
@@ -145,7 +150,8 @@ class StepWorkspace:
     async def _record(self, uid: str, nodes: Sequence[types.Job]) -> None:
         """Save the claim's UID in the progress of the step, and of the loops and templates around it in its scope.
 
-        `nodes` is the path from the flow's root down to the step.
+        Later steps compare it with their own claim to detect lost files. `nodes` is the path from the flow's root down
+        to the step.
         """
         progress = self._notes.progress
         is_private = self._scope_id != self._flow_id
@@ -158,7 +164,7 @@ class StepWorkspace:
         inside = list(nodes[1:-1])  # The nodes between the root and the step.
         if is_private:
             inside = list(itertools.dropwhile(lambda node: node.job_id != self._scope_id, inside))
-        enclosing = {node.job_id: record for node in inside if node.jobless}
+        enclosing = {node.job_id: record for node in inside if node.jobless}  # Loops and templates are jobless.
         for job_id, value in {step.job_id: progress, **enclosing}.items():
             text = msgspec.json.encode(value).decode()
             request = ReportProgressRequest(job_id=job_id, progress_json=text, without_lease=True)
@@ -176,7 +182,7 @@ class StepWorkspace:
         Raises HandlerFailed if a completed step left its files on a claim that is gone, and NotReady while an earlier
         claim is still in use or being deleted.
         """
-        # A shared read is enough to find a claim that is ready. Anything else needs a new read, which None demands.
+        # Look in the cached reads from after `since` first. If they show no ready claim, read afresh (None).
         reads: list[float | None] = [None]
         if since is not None:
             reads = [since, None]
@@ -185,17 +191,19 @@ class StepWorkspace:
             claim = await self._find(_CLAIM, read_since)
             is_usable = bool(owner and claim and not pods.is_deleting(owner) and not pods.is_deleting(claim))
             uid = claim["metadata"]["uid"] if claim and is_usable else ""
-            # The owner gets this label at the end of this method, so the claim has passed the checks below.
+            # A claim is ready once its UID is on the owner, where an earlier call put it after the checks below.
             if claim and owner and owner["metadata"]["labels"].get(render.CLAIM_UID) == uid:
                 await self._warn_of_sharing(owner, scope)
                 return claim
-        # List the Jobs before asking the broker, so that a step that completes in between shows up in one of them.
-        earlier = await self._cluster.jobs(f"{pod_workspace.SCOPE}={scope.id}")
+        # Check that no step has used another claim: completed steps in the broker, and the others by their Jobs.
+        # The Jobs are listed first, so that a step that completes in between is not missed by both checks.
+        scope_jobs = await self._cluster.jobs(f"{pod_workspace.SCOPE}={scope.id}")
         await self._require_no_files_elsewhere(uid)
-        await self._vacate_earlier_claims(earlier, uid, job["metadata"]["labels"][attempt.JOB_ID])
+        await self._vacate_earlier_claims(scope_jobs, uid, job["metadata"]["labels"][attempt.JOB_ID])
         if not is_usable and (claim or (owner and pods.is_deleting(owner))):
             raise NotReady(f"waiting for the deletion of the earlier claim {self._name}")
         claim = claim or await self._create_claim(job, scope, path, owner)
+        # Record the outermost run that declares the workspace, for `_warn_of_sharing`.
         first_user = scope.declarations[0].node_id if scope.declarations else ""
         labels = {render.CLAIM_UID: claim["metadata"]["uid"], render.FIRST_USER: first_user}
         await self._cluster.patch_job(self._name, labels)
@@ -205,13 +213,14 @@ class StepWorkspace:
         """Warn in the flow's log if a nested run asks for its own size, but gets a claim that another run created.
 
         The owner's FIRST_USER label names that other run. It is cleared afterwards, so the warning appears only once.
+        `scope.declarations` has the workspace settings of the runs around this step, outermost first.
         """
         first_user = owner["metadata"]["labels"].get(render.FIRST_USER)
         if not first_user or not any(one.workspace.size for one in scope.declarations):
             return
         outermost = scope.declarations[0]
         if first_user == outermost.node_id:
-            return
+            return  # This step's own run created the claim.
         # Another step may have given the warning since the owner was read.
         if (current := await self._find("Job")) and current["metadata"]["labels"].get(render.FIRST_USER):
             text = describe_sharing(outermost.template["metadata"]["name"])
@@ -223,7 +232,8 @@ class StepWorkspace:
     async def _require_no_files_elsewhere(self, uid: str) -> None:
         """Fail the job permanently if a completed step of this scope used a claim other than the one with this UID.
 
-        That step's files are lost. `uid` is empty if there is no usable claim.
+        That step's files are lost. `uid` is empty if there is no usable claim. A step's progress records the UID of its
+        claim in `workspace`, and its scope in `scope` unless that is the whole flow.
         """
         completed = jobs.JobFilter(flow_id=self._flow_id, states=[types.JOB_STATE_COMPLETED])
         request = jobs.ListJobsRequest(
@@ -260,12 +270,13 @@ class StepWorkspace:
     async def _create_claim(self, job: Live, scope: Scope, path: str, owner: Live | None) -> Live:
         """Create the claim, and its owner if there is none, provided that a dry run of the step's Job is not denied.
 
-        After a refusal, the owner is deleted again, because owners alone could fill a quota of Jobs.
+        After a refusal, the owner is deleted again. Otherwise, owners could fill the namespace's quota of Jobs and
+        leave no room for any step.
         """
-        _, workspace, template = scope.sized
+        _, workspace, template = scope.sized  # The outermost FlowTemplate that gives the workspace a size.
         job = copy.deepcopy(job)  # The caller mounts the claim in the original later.
         self._mount(job, path, [workspace.access_mode])
-        # Without the lock, two runs could keep creating and giving up their owners at the same moments.
+        # One scope at a time, or near the quota, two runs' owners could keep getting each other's steps refused.
         async with _LOCKS.setdefault(_CREATION_LOCK, asyncio.Lock()):
             owner = owner or await self._create(render.owner(job, scope.id, workspace, template))
             try:
@@ -315,17 +326,20 @@ async def _jobs(cluster: Cluster, selector: str) -> list[Live]:
 
 
 async def collect(cluster: Cluster, cleaner: cleanup.Cleaner) -> None:
-    """Delete the workspaces that are no longer needed, and the finished Jobs whose pods hold them, until cancelled."""
+    """Periodically delete the workspaces that are no longer needed, until cancelled.
+
+    A workspace's claim is deleted through the podless Job that owns it. The finished Jobs of its steps are deleted too,
+    because Kubernetes keeps a claim for as long as a pod refers to it.
+    """
     while True:
         by_scope = defaultdict[str, list[Live]](list)
         try:
             for metadata in await _jobs(cluster, pod_workspace.SCOPE):
                 by_scope[metadata["labels"][pod_workspace.SCOPE]].append(metadata)
             for scope_id, group in by_scope.items():
-                # Deleting the Job that owns the claim makes Kubernetes delete the claim.
                 owner = next((item for item in group if item["name"] == pod_workspace.name(scope_id)), None)
                 if owner is None or await _has_expired(cluster, cleaner, scope_id, owner):
-                    # A step's Job is deleted only after the cleaner has labelled it as reported.
+                    # The REPORTED label shows that the broker no longer needs the outcome of a step's Job.
                     for metadata in (item for item in group if item is owner or attempt.REPORTED in item["labels"]):
                         await cluster.delete_job(metadata, "Background")
         except (KubeError, errors.AnvilError) as error:
@@ -336,7 +350,8 @@ async def collect(cluster: Cluster, cleaner: cleanup.Cleaner) -> None:
 async def _has_expired(cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str, owner: Live) -> bool:
     """Return whether a workspace can be deleted, and keep the labels of the Job that owns its claim up to date.
 
-    `scope_id` is the broker's job ID for the run that uses the workspace. `owner` is the metadata of that Job.
+    A workspace expires when its run completes or is deleted, or `keep_s` after the run fails or is cancelled.
+    `scope_id` is the run's job ID in the broker. `owner` is the metadata of the Job that owns the claim.
     """
     labels = owner["labels"]
     now_ms = cluster.clock.wall_ms()
@@ -346,7 +361,7 @@ async def _has_expired(cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str
     try:
         node = await cleaner.fetch(scope_id)
     except (errors.NotFound, errors.InvalidArgument):
-        # Unless the label shows that the broker's data was replaced, a missing run has been deleted for good.
+        # STORE_ID identifies the broker's database. Unless that has changed, a missing run was deleted for good.
         if labels.get(attempt.STORE_ID) in (None, (await cleaner.store_labels()).get(attempt.STORE_ID)):
             return True
         # The broker may have started on the wrong volume, in which case the flow can return. Keep the claim for
