@@ -32,6 +32,9 @@ from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.rows import bookkeeping
 from anvilmq_broker.store.store import SqlStore
 
+_Gaps = dict[str, list[range]]
+"""By damaged table, the ranges of row IDs that may have lost rows."""
+
 _UNFINISHED: Final = f"state < {State.COMPLETED:d}"
 KEYED_BY_JOB: Final = {
     "results": f"state = {State.COMPLETED:d}",
@@ -153,10 +156,10 @@ def _copy_tables(
         run(statement)
     # Copy at the source's schema version, so that the columns match. The later migrations run at the end.
     migrations.migrate(db, steps[: max(version, 1)])
-    run("DELETE FROM main.engine")
+    run("DELETE FROM main.engine")  # Remove the initial row, to make way for the source's.
     run("CREATE TEMP TABLE lost (id INTEGER PRIMARY KEY)")
     run("CREATE TEMP TABLE unreadable (id INTEGER PRIMARY KEY, queue_id, state)")
-    gaps = {}  # By damaged table, the ranges of row IDs that may have lost rows.
+    gaps: _Gaps = {}
     copied_bytes = 0
     total_bytes = source.stat().st_size
     for table in SqliteTables(db).discover():
@@ -165,6 +168,20 @@ def _copy_tables(
             gaps[table.name] = table_gaps
         copied_bytes, _ = maintenance.page_usage(db.connection)
 
+    _record_lost_jobs(db, connection, gaps)
+    _pause_damaged_queues_and_groups(db, connection, gaps, now_ms)
+
+    # If the engine's only row was unreadable, give it the initial counters of a new database.
+    run("INSERT OR IGNORE INTO main.engine VALUES (1, 0, 0, ?, 1, -1, 1)", (now_ms,))
+    run("DETACH damaged")
+    run("PRAGMA writable_schema = OFF")
+    migrations.migrate(db, steps)
+    return sorted(gaps)
+
+
+def _record_lost_jobs(db: SqliteDatabase, connection: StdlibConnection, gaps: _Gaps) -> None:
+    """Fill the temporary tables `lost`, with jobs that may lack a related row, and `unreadable`, with missing jobs."""
+    run = connection.execute
     # In these tables, a row ID is a job's number, so the gaps identify the affected jobs.
     for name in gaps.keys() & KEYED_BY_JOB:
         for gap in gaps[name]:
@@ -186,7 +203,12 @@ def _copy_tables(
             jobs = damaged_tables.missing_keys(db.connection, "jobs", "id, queue_id, state", "jobs_by_state")
             run(f"INSERT OR IGNORE INTO unreadable {jobs}")
 
-    # Queues and groups that may have lost their settings are paused, so that no job runs with the wrong ones.
+
+def _pause_damaged_queues_and_groups(
+    db: SqliteDatabase, connection: StdlibConnection, gaps: _Gaps, now_ms: int
+) -> None:
+    """Recreate, as paused, the queues and groups whose rows may be lost, so that no job runs with the wrong settings."""
+    run = connection.execute
     if "queues" in gaps:
         queues = damaged_tables.missing_keys(db.connection, "queues", "rowid, name, ?1, ?1, 'its settings were lost'")
         run(f"INSERT OR REPLACE INTO main.queues (id, name, created_ms, paused_at, paused_reason) {queues}", (now_ms,))
@@ -198,13 +220,6 @@ def _copy_tables(
             f"{pause} SELECT queue_id, group_id, ? FROM main.jobs WHERE {_UNFINISHED} AND group_id IS NOT NULL",
             (now_ms,),
         )
-
-    # If the engine's only row was unreadable, give it the initial counters of a new database.
-    run("INSERT OR IGNORE INTO main.engine VALUES (1, 0, 0, ?, 1, -1, 1)", (now_ms,))
-    run("DETACH damaged")
-    run("PRAGMA writable_schema = OFF")
-    migrations.migrate(db, steps)
-    return sorted(gaps)
 
 
 def _lose_limited_runs(connection: StdlibConnection) -> None:

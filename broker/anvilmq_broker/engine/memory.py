@@ -46,15 +46,16 @@ _ENDED_BY_BROKER: Final = {
 class _Outgoing:
     """The deliveries and interrupts produced by one commit. Each attempt gets at most one interrupt."""
 
-    __slots__ = ("deliveries", "interrupts", "stopping", "targets")
+    __slots__ = ("deliveries", "interrupts", "kept_leases", "targets")
 
     def __init__(self) -> None:
         self.deliveries: dict[Session, list[Delivery]] = {}
         self.targets: dict[int, tuple[int, list[Delivery]] | None] = {}
-        """Maps `Slot.handle` to the pool ID and the worker's delivery list, or to None if there is no session."""
+        """Caches where the jobs for each `Slot.handle` go: the ID of a worker's pool, and that worker's list in
+        `deliveries`. The value is None if the handle belongs to no connected worker."""
         self.interrupts: dict[str, tuple[Session, Interrupt]] = {}
-        self.stopping: set[str] = set()
-        """The tokens of the attempts that have timed out, but keep their leases for now."""
+        self.kept_leases: set[str] = set()
+        """The tokens of the attempts that have timed out, but keep their leases until their handlers stop."""
 
     def notices(self) -> Iterator[tuple[Peer, Notice]]:
         """Yield the notices to send. Interrupts go first, because they may free capacity for the deliveries."""
@@ -173,10 +174,15 @@ class Memory:
         return min((moment for moment in moments if moment is not None), default=None)
 
     def reap(self, iteration: Iteration) -> Reap | None:
-        """Return a command that handles expired leases, timeouts and undelivered jobs, if there are any."""
+        """Return a command for the store to handle everything that is overdue, or None if nothing is.
+
+        That covers expired leases, timed-out attempts, jobs that never reached their worker, jobs that expired before
+        starting, and parked jobs, which a worker returned with a delay that has now passed.
+        """
         undelivered = self._undelivered
         self._undelivered = []
-        # The engine may have been frozen since it last read from the gateways, so ignore the time since then.
+        # Use the time at which the engine last read from the gateways. If it has been frozen since then, renewals may
+        # be waiting unread, and the current time would expire healthy leases.
         monotonic_ms = iteration.started_ms
         if self.probes is not None:
             # A frozen gateway cannot forward renewals, so use the last time at which every gateway was running.
@@ -190,8 +196,7 @@ class Memory:
         for lease in expired:
             timeout_came_first = lease.overdue_ms <= lease.expires_ms
             if timeout_came_first:
-                # A healthy worker stops renewing at the timeout. The lease can then expire if an outage postponed the
-                # timeout, or while the broker waits for the handler to stop.
+                # A healthy worker stops renewing once its attempt times out, so this is a timeout and not a stall.
                 timed_out.append(lease)
             else:
                 self.sessions.mark_unresponsive(lease)
@@ -263,10 +268,12 @@ class Memory:
         if starts:
             self._start(starts, monotonic_ms, now_ms, out)
         self.scheduler.committed()
-        # The store emits no Freed effect if the job no longer exists, so end those leases explicitly.
+        # `reaped` has the leases that expired, timed out or were never delivered. An effect normally ends each one, but
+        # there is none if its job no longer exists. A timed-out lease is kept if its handler gets time to stop.
         if iteration.reaped:
-            self.leases.end_all(token for token in iteration.reaped if token not in out.stopping)
+            self.leases.end_all(token for token in iteration.reaped if token not in out.kept_leases)
         iteration.notices.before += out.notices()
+        # Answer the long-polling ClaimJobs calls that this batch has served.
         for waiting, started in iteration.claims.items():
             response = Claimed(started)
             iteration.responses += [(peer, call, response) for (_, call), peer in waiting.callers.items()]
@@ -375,7 +382,7 @@ class Memory:
                 if (lease := self.leases.find(token)) is not None:
                     self.leases.await_stop(lease, self._clock.monotonic_ms() + wait_ms)
                     self._interrupt(lease, InterruptCause.ATTEMPT_TIMEOUT, "", out)
-                    out.stopping.add(token)
+                    out.kept_leases.add(token)
             case protocol.Interrupted():
                 lease = self.leases.find(effect.token)
                 if lease is None:

@@ -220,7 +220,7 @@ class Sessions:
         lease = self._leases.renew(ref, worker_id, self._clock.monotonic_ms())
         if lease is None:
             return Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.LEASE_LOST)
-        if lease.is_stopping:
+        if lease.is_stopping:  # The attempt has timed out, and keeps its lease only until its handler stops.
             return Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.ATTEMPT_TIMEOUT)
         if lease.cancel is None:
             return None

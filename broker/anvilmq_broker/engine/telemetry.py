@@ -36,7 +36,7 @@ class Telemetry:
     def __init__(self) -> None:
         self._log = structlog.get_logger("anvilmq.engine")
         self._queues = metrics.QueueNames()
-        self._names = NameMetrics()
+        self._name_metrics = NameMetrics()
         self.history = QueueHistory(self.queue_totals)
         self.read_counts: Callable[[], dict[tuple[str, int], int]] = dict
         """Returns the committed number of jobs by queue and state. The engine sets it when it opens the store."""
@@ -44,8 +44,8 @@ class Telemetry:
         self._charted: set[str] = set()
         # The history needs finer buckets than are worth exporting.
         # These two histograms are never exported, so they have no name or description.
-        self._fine_wait = Histogram("", "", "queue", bounds=BOUNDS_S)
-        self._fine_run = Histogram("", "", "queue", bounds=BOUNDS_S)
+        self._history_wait = Histogram("", "", "queue", bounds=BOUNDS_S)
+        self._history_run = Histogram("", "", "queue", bounds=BOUNDS_S)
         self._added = Counter(
             "anvilmq_jobs_added_total",
             "Jobs added. The source is `api`, `scheduler` or `dead_letter`.",
@@ -204,14 +204,15 @@ class Telemetry:
         """Record how long the started jobs had been waiting, and create the metric series for their names."""
         # Many jobs in a batch have the same timestamps. Group them and update the histogram once per group.
         waits: dict[tuple[str, int, bool], int] = {}
-        names: dict[tuple[str, str], None] = {}
+        names: dict[tuple[str, str], None] = {}  # An ordered set of (queue, job name).
         for effect in starts:
             delivery = effect.delivery
             since_ms = effect.run_at_ms
             names[delivery.queue, delivery.name] = None
             created_ms = delivery.created_ms
             if not since_ms:
-                # The time at which the job became ready is unknown. Its creation time serves only for a first start.
+                # The time at which the job became ready is unknown, so use its creation time. Skip a job that has
+                # started before, because its earlier attempts would count as waiting.
                 if delivery.starts != 1:
                     continue
                 since_ms = created_ms
@@ -219,12 +220,12 @@ class Telemetry:
             group = (delivery.queue, since_ms, delayed)
             waits[group] = waits.get(group, 0) + 1
         for queue, name in names:
-            self._names.labels(self._queues(queue), name)  # This creates the name's failure counters.
+            self._name_metrics.labels(self._queues(queue), name)  # This creates the name's failure counters.
         for (queue, since_ms, delayed), count in waits.items():
             labels = self._labels_of(queue)
             waited = max(0.0, (now_ms - since_ms) / 1000)
             self._wait.observe(waited, labels, count)
-            self._fine_wait.observe(waited, labels, count)
+            self._history_wait.observe(waited, labels, count)
             if delayed:
                 self._due_lag.observe(waited, labels, count)
 
@@ -255,8 +256,8 @@ class Telemetry:
         """Record `times` attempts that had the same duration and outcome. `labels` holds only the queue's label."""
         seconds = max(0.0, elapsed_ms / 1000)
         self._run.observe(seconds, labels, times)
-        self._fine_run.observe(seconds, labels, times)
-        self._names.record(labels[0], name, _OUTCOMES[outcome], seconds, times)
+        self._history_run.observe(seconds, labels, times)
+        self._name_metrics.record(labels[0], name, _OUTCOMES[outcome], seconds, times)
 
     def ended(self, effect: protocol.Ended) -> None:
         """Count a job that reached a terminal state."""
@@ -293,7 +294,7 @@ class Telemetry:
         had_own_label = self._queues.release(queue)
         if had_own_label:
             metrics.drop_queue(self, queue)
-            self._names.forget(queue)
+            self._name_metrics.forget(queue)
             self._charted.discard(queue)
             self.history.forget(queue)
 
@@ -363,7 +364,7 @@ class Telemetry:
         sizes: protocol.Sizes | None,
         sessions: Sessions,
         held: Iterable[Lease],
-        definitions: dict[str, int],
+        scheduler_counts: dict[str, int],
         groups: dict[tuple[str, GroupState], int],
     ) -> metrics.Snapshot:
         """Return the accumulated metrics together with gauges for the current state.
@@ -374,7 +375,7 @@ class Telemetry:
             sizes: Disk usage, or None if the store has no volume.
             sessions: The connected workers.
             held: The current leases.
-            definitions: The number of schedulers by state.
+            scheduler_counts: The number of schedulers by state.
             groups: The number of groups by queue and state.
         """
         jobs = Gauge("anvilmq_jobs", "Current number of jobs in each state.", "queue", "state")
@@ -383,7 +384,7 @@ class Telemetry:
         waiting = Gauge("anvilmq_flow_waiting_children", "Jobs that are waiting for their children to finish.")
         waiting.set(sum(number for (_, state), number in counts.items() if state == State.WAITING_CHILDREN))
         schedulers = Gauge("anvilmq_schedulers", "Current number of job schedulers in each state.", "state")
-        for scheduler_state, number in definitions.items():
+        for scheduler_state, number in scheduler_counts.items():
             schedulers.set(number, (scheduler_state,))
         families: list[Counter | Histogram] = [
             jobs,
@@ -394,7 +395,7 @@ class Telemetry:
             waiting,
             *(_volume_gauges(sizes) if sizes is not None else ()),
         ]
-        return [family.family() for family in families] + metrics.collect(self) + metrics.collect(self._names)
+        return [family.family() for family in families] + metrics.collect(self) + metrics.collect(self._name_metrics)
 
     def _group_gauge(self, counts: dict[tuple[str, GroupState], int]) -> Gauge:
         gauge = Gauge(
@@ -426,16 +427,16 @@ class Telemetry:
         for (queue, outcome), count in self._attempts.values.items():
             jobs[queue, "failed_attempts"] += int(count) if outcome in FAILURES else 0
         for (queue, job_state), number in self.read_counts().items():
-            # `self._queues` returns a queue's label. The backlogs of queues that share `_other` are left out.
+            # Only a limited number of queues get their own metric label. The backlogs of the others are left out.
             if job_state in (State.WAITING, State.DELAYED) and self._queues(queue) == queue:
                 jobs[queue, "backlog"] += number
-        # A queue whose backlog has gone must stay in the totals, so that the history records the decrease.
+        # Remember every queue seen so far, so that one whose backlog has drained is still reported, with a zero.
         self._charted.update(labels[0] for labels in (*jobs, *self._wait.samples, *self._run.samples))
         return {
             queue: [
                 *(jobs[queue, change] for change in ("added", "completed", "failed", "failed_attempts", "backlog")),
-                *self._fine_wait.counts((queue,)),
-                *self._fine_run.counts((queue,)),
+                *self._history_wait.counts((queue,)),
+                *self._history_run.counts((queue,)),
             ]
             for queue in self._charted
         }

@@ -24,9 +24,9 @@ log: Final = structlog.get_logger()
 WINDOW_S: Final = 60
 LINES_PER_WINDOW: Final = 60
 """The limit for each token's routine calls, and separately for its refused calls."""
-_IN_FULL: Final = frozenset("DecideApproval SignalJob UpsertFlowTemplate UpsertScheduler".split())
+_NEVER_LIMITED: Final = frozenset("DecideApproval SignalJob UpsertFlowTemplate UpsertScheduler".split())
 """Calls that are never omitted when they succeed, although applications can make them."""
-_AUDITED: Final = _IN_FULL | frozenset(
+_AUDITED: Final = _NEVER_LIMITED | frozenset(
     """CancelJob UpdateJob RetryJob RedriveJob PromoteJob DeleteJob RetryJobs RedriveJobs PromoteJobs CancelJobs DeleteJobs
     DrainWorker ReleaseReceipt DeleteReceipt CreateBackup CompactStorage SetMaintenance ResumeBroker ReleaseDefinition
     UpdateQueue ApplyQueue ResetQueue PauseQueue ResumeQueue RateLimitFor DrainQueue CleanQueue ObliterateQueue
@@ -81,7 +81,8 @@ class Audit:
     ) -> None:
         """Write the audit line for a call, unless the call is exempt or its token has used up its limit of lines.
 
-        `caller` and `request` are None if the call failed before they were known. It acted on `flows`.
+        A call that was denied access is never exempt. `caller` and `request` are None if the call failed before they
+        were known. `flows` are the flows that the call acted on.
         """
         name = method.label.partition("/")[2]  # A label has the form "Service/Method".
         token = caller.token_name if caller else ""
@@ -90,7 +91,8 @@ class Audit:
         if code not in _DENIED and _is_exempt(name, request, result):
             return
         scopes = access.scopes_of(access.RULES[method.path], request)
-        is_always_logged = name in _IN_FULL and outcome == "OK"
+        is_always_logged = name in _NEVER_LIMITED and outcome == "OK"
+        # A call that producers or workers may make, and not only administrators, can be very frequent.
         is_open_to_applications = "produce" in scopes or "work" in scopes
         is_routine = is_open_to_applications and not is_always_logged
         # A call that lost its engine or its client may have been applied, so it does not count as refused.
@@ -102,7 +104,7 @@ class Audit:
         if user := user_of(metadata):
             fields["unverified_user"] = user
         results = _response_fields(result) if isinstance(result, Message) else {"count": 0}
-        is_bulk = hasattr(request, "page_token")
+        is_bulk = hasattr(request, "page_token")  # Among the audited calls, only bulk actions are paged.
         log.info("audit", **fields, **(results | _flow_fields(flows, is_bulk=is_bulk)))
 
     def flush(self) -> None:
@@ -149,6 +151,7 @@ def _is_exempt(name: str, request: Any, result: Any) -> bool:
         return name == "SignalJob" and _outcome(result) != "UNKNOWN"
     if name in _UPSERTS:
         return result.outcome in _UNCHANGED  # type: ignore[attr-defined]
+    # These responses have a flag that says whether the call changed anything. For a signal, the flag is `approval`.
     return name in _CHANGE_FLAGS and not getattr(result, _CHANGE_FLAGS[name])
 
 

@@ -260,7 +260,8 @@ def hold_again(job: Job, pending: int, context: Context, restart: Gate | None, *
             delay, expiry and LIFO options that apply when its graph releases it.
         **options: The options of `lifecycle.retry`. A restart ignores them, and always resets the attempts.
     """
-    pending_with_hold = pending + 1  # The graph's hold counts as one pending child.
+    # The extra count keeps the node waiting even after its children have finished, until its graph lets it proceed.
+    pending_with_hold = pending + 1
     flags = (job.graph_flags & ~CLEANING) | HELD
     if restart is None:
         change = lifecycle.retry(job, pending_with_hold, context, **options)

@@ -227,7 +227,7 @@ def digest(command: RunTemplate, template: Template | None) -> bytes:
     """
     name = command.name
     if command.run_time_ms or command.time_zone:
-        # A request without these keeps the hashes that earlier releases stored.
+        # These are hashed only if they are set, so that other requests still match the hashes from earlier releases.
         name = f"{name} {command.run_time_ms} {command.time_zone}"
     supplied_hash = _hash_supplied(name, command.parameters_json)
     bound = parameters.bind(template.spec.parameters, command.parameters_json) if template else None
@@ -346,11 +346,12 @@ def render(
 def limit_for_run(spec: TemplateSpec, given: Mapping[str, msgspec.Raw], run: Run) -> RunLimit | Rejection:
     """Render a template's concurrency limit for an existing run, whose parameter values are `given`.
 
-    The template's parameters may have changed since the run started, so only those in the limit's key are validated.
+    The limit's key can contain placeholders for parameters. The template may have been edited since the run started, so
+    only the parameters in the key are validated, and their defaults replace missing or null values.
     """
     assert spec.concurrency is not None
-    in_key = {split_parameter(name)[0] for name in substitution.names(spec.concurrency.key)}
-    needed = [parameter for parameter in spec.parameters if f"params.{parameter.name}" in in_key]
+    names_in_key = {split_parameter(name)[0] for name in substitution.names(spec.concurrency.key)}
+    needed = [parameter for parameter in spec.parameters if f"params.{parameter.name}" in names_in_key]
     known = {parameter.name: given[parameter.name] for parameter in needed if parameter.name in given}
     known_json = parameters.without_nulls(needed, msgspec.json.encode(known))
     bound = parameters.bind(needed, known_json.decode())

@@ -153,7 +153,8 @@ async def _run(
 ) -> tuple[BulkResult, dict[str, Any]]:
     """Run batches until the request's limit is reached. Return their totals and the paging fields of the response.
 
-    Skipped jobs do not count towards the limit, so a client that repeats the call without the token still advances.
+    The call stops early if it runs out of time, or has collected as many job IDs as a response may list. Skipped jobs do
+    not count towards the limit, so a client that repeats the call without a page token still gets past them.
     """
     limit = min(validate.number(request.limit, "limit", 0, limits.MAX_INTEGER), limits.MAX_ADMIN_BATCH)
     if limit == 0:
@@ -179,8 +180,8 @@ async def _run(
             warnings=tuple(dict.fromkeys(total.warnings + batch.warnings)),
         )
         remaining = limit - total.changed - total.signalled
-        listed = len(total.ids) + len(total.handled)
-        if total.next is None or listed >= _MAX_IDS or context.clock.monotonic_ms() >= deadline_ms:
+        listed_ids = len(total.ids) + len(total.handled)
+        if total.next is None or listed_ids >= _MAX_IDS or context.clock.monotonic_ms() >= deadline_ms:
             break
     return total, {"more": total.next is not None, "next_page_token": context.pages.token(request, total.next)}
 
@@ -193,6 +194,7 @@ def _retry_skip_fields(result: BulkResult) -> dict[str, Any]:
     """Return the response fields that list the jobs skipped by a bulk retry or redrive, and its warnings."""
     return {
         **_skip_fields(result),
+        # For these two actions, `ids` has the jobs that were skipped because they may have undone their work.
         "compensated_job_ids": result.ids,
         "handled_job_ids": result.handled,
         "warnings": result.warnings,

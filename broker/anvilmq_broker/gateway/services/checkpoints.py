@@ -97,6 +97,7 @@ async def _find_target(context: Context, call: Call, request: job_service_pb2.Si
     """Return the job that a signal is for, by its ID or its idempotency key, after authorizing its queue."""
     match request.WhichOneof("target"):
         case "job_id":
+            # Most signals are not audited, so do not look up the job's flow for the audit log yet.
             return await find_ref(context, call, request.job_id, notes_flow=False)
         case "key":
             queue = validate.queue(request.key.queue, "key.queue")

@@ -40,9 +40,9 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
     # A successor is a job that must stay out of the ready queue until its running duplicate finishes.
     changes = [deduplication.keep_as_successor(change) if change.job.successor else change for change in changes]
     # A job can change several times. Its row goes straight from the first state to the last.
-    stored = {change.job.number: change.before for change in reversed(changes)}
+    earliest = {change.job.number: change.before for change in reversed(changes)}
     latest = {change.job.number: change.job for change in changes}
-    save_without_events(tx, [(stored[number], job) for number, job in latest.items()])
+    save_without_events(tx, [(earliest[number], job) for number, job in latest.items()])
     finished = [change.job for change in changes if change.ended]
     receipts.end_receipts(tx, finished)
     scheduler_results.record(tx.db, finished)
@@ -53,9 +53,10 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
     for change in changes:
         _update_derived_state(tx, change)
         effects += protocol.effects_of(change)
-    roots = {job.number: int(job.state) for job in finished if job.level == 1}
+    # A finished root (level 1) ends a flow, whose outcome is recorded on its template if it has one.
+    root_states = {job.number: int(job.state) for job in finished if job.level == 1}
     failed = [job for job in finished if job.state is State.FAILED]
-    effects += template_results.record(tx.db, roots, tx.now_ms, failed)
+    effects += template_results.record(tx.db, root_states, tx.now_ms, failed)
     effects += retention_counts.check_jobs(tx, finished)
     if not copied:
         _react_to_failures(tx, finished)
@@ -63,7 +64,10 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
 
 
 def _save_attempts(tx: Transaction, changes: Sequence[Change]) -> None:
-    """Add the attempts that have ended to their jobs' histories."""
+    """Add the attempts that have ended to their jobs' histories, and trim histories that have grown too long.
+
+    A step that has finished because its handler no longer exists also stops being optional, so that it fails its graph.
+    """
     ends = [
         (change.job, change.attempt_end) for change in changes if change.attempt_end and _belongs_in_history(change)
     ]
@@ -74,7 +78,6 @@ def _save_attempts(tx: Transaction, changes: Sequence[Change]) -> None:
         error = end.record.error
         has_lost_handler = error is not None and error.type == "HandlerRemoved"
         if has_lost_handler and job.graph_flags and job.terminal:
-            # The step's handler no longer exists, so its failure must fail the graph even if the step is optional.
             graph_rows.require(tx.db, job.number)
     long_histories = [job.number for job, _ in ends if job.starts > retention.ATTEMPTS_KEPT]
     if long_histories:
@@ -84,13 +87,16 @@ def _save_attempts(tx: Transaction, changes: Sequence[Change]) -> None:
 def _belongs_in_history(change: Change) -> bool:
     """Return whether to store an ended attempt in its job's history.
 
-    Suspensions and repeated holds are left out, because they would push the job's errors out of the limited history.
+    Two kinds recur often, and are left out so that they do not push the job's errors out of the limited history. One is
+    a durable handler suspending itself to wait. The other is a worker releasing a job that was already on hold and stays
+    so, for example because the handler's code still does not match the job's checkpoints.
     """
     assert change.attempt_end is not None
     if change.attempt_end.record.outcome == AttemptOutcome.SUSPENDED:
         return False
-    is_still_held = change.before.on_hold and change.job.on_hold
-    return not (is_still_held and change.attempt_outcome == AttemptOutcome.RELEASED)
+    stays_on_hold = change.before.on_hold and change.job.on_hold
+    is_repeated_hold = stays_on_hold and change.attempt_outcome == AttemptOutcome.RELEASED
+    return not is_repeated_hold
 
 
 def _save_results(tx: Transaction, changes: Sequence[Change]) -> None:
@@ -129,27 +135,28 @@ def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
 
 
 def note_finished_steps(tx: Transaction, jobs: Sequence[Job]) -> None:
-    """Stage finished jobs, so that their slots and dependent steps are examined later in the transaction.
+    """Note finished jobs, so that this transaction later frees their concurrency slots and advances their dependents.
 
-    The graphs among them also stop counting as users of their templates.
+    The graphs among them also stop counting as users of their templates, which frees any old revisions kept for them.
     """
     tx.staged.ended_watches |= tx.watched_by_run_slots(job.number for job in jobs)
-    # A graph is either an owner of steps, or a root (level 1) that no worker runs.
+    # A nested graph has the OWNER flag. A top-level graph may lack it, but is a root (level 1) that no worker runs.
     graphs = [job.number for job in jobs if job.graph_flags & OWNER or (job.is_jobless and job.level == 1)]
     template_uses.end(tx.db, graphs)
     tx.staged.finished_steps += [job.number for job in jobs if job.graph_flags and job.level > 1]
 
 
 def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
-    """Prepare the follow-up jobs for dead-letter queues.
+    """Prepare a follow-up job, which reports the failure, for each failed job whose queue has dead-letter settings.
 
-    They are added after the current command, because that may be assigning numbers to new jobs of its own.
+    They are only staged here, and added after the current command, which may be in the middle of numbering its own jobs.
     """
     settings = {job.queue: tx.controls(tx.get_or_create_queue(job.queue)).settings for job in failed}
     followed = {job.number: job for job in failed if dead_letters.applies(job, settings[job.queue])}
     if not followed:
         return
     bodies = records.bodies_of(tx.db, list(followed))
+    # A failed job that is itself a follow-up passes on the chain of failures that led to it.
     chains = records.chains_of(tx.db, list(followed))
     for number, job in followed.items():
         follow_up = dead_letters.follow_up(job, bodies[number], chains.get(number), settings[job.queue])
@@ -158,7 +165,10 @@ def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
 
 
 def _update_derived_state(tx: Transaction, change: Change) -> None:
-    """Update the counts, event log and ready time for a saved change."""
+    """Update the job counts, the event log and the queue's cached next ready time for a saved change.
+
+    A job that has finished is also staged, so that its deduplication ID is updated and the job that called it is woken.
+    """
     before = change.before
     after = change.job
     queue = tx.get_or_create_queue(after.queue)
@@ -170,20 +180,21 @@ def _update_derived_state(tx: Transaction, change: Change) -> None:
         # The job may have been first in its queue, so the cached time must be read again.
         tx.set_next_ready_at(queue, UNKNOWN)
     if change.ended:
-        _count_own(tx, queue, after, 1)
+        _count_if_own_retention(tx, queue, after, 1)
         if after.deduplication is not None:
             tx.staged.ended_deduplicated.append(after)
         if after.called:
             tx.staged.ended_calls.append(after.number)
     else:
         if before.terminal and not after.terminal:
-            # A retry takes the job out of the count of finished jobs that have their own retention.
-            _count_own(tx, queue, before, -1)
+            # The job is being retried, so it no longer counts as finished.
+            _count_if_own_retention(tx, queue, before, -1)
+        # A job in a group is queued separately, when its turn in the group comes.
         if after.ready_at_ms is not None and not after.group_id:
             tx.mark_queued(queue, after.ready_at_ms)
 
 
-def _count_own(tx: Transaction, queue: Queue, ended: Job, change: int) -> None:
+def _count_if_own_retention(tx: Transaction, queue: Queue, ended: Job, change: int) -> None:
     """Count finished jobs that override their queue's retention."""
     if lifecycle.prune_at_ms(ended) is not None:
         tx.count(queue.id, schema.own_counter(ended.state), change)

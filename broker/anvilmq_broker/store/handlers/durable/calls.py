@@ -41,8 +41,9 @@ def record(tx: Transaction, caller: Job, children: dict[str, JobRef]) -> None:
 
 def called_jobs(tx: Transaction, job: Job) -> list[Job]:
     """Return the jobs that a durable handler has called, with their descendants. A restart deletes them (rule 10.6)."""
-    stored = checkpoint_rows.load(tx.db, [job.number], steps=False)[job.number]
-    children = tx.load_many([checkpoint.child.number for checkpoint in stored if checkpoint.child])
+    # Each call has a checkpoint that names the child job. The saved results of steps are not needed.
+    checkpoints = checkpoint_rows.load(tx.db, [job.number], steps=False)[job.number]
+    children = tx.load_many([checkpoint.child.number for checkpoint in checkpoints if checkpoint.child])
     called: list[Job] = []
     while children:
         trees = subtrees.load(tx, children)

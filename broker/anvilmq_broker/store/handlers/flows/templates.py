@@ -45,6 +45,7 @@ def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | 
         return rejections.shared_slots_not_authorized()
     if (rejection := rendering.check(tx, command.spec)) is not None:
         return rejection
+    # Check the templates that this one's steps run, and fill in missing queues.
     nodes = flows.composer(tx, command.allowed).prepare(command.spec.nodes, storing=command.name)
     if isinstance(nodes, Rejection):
         return nodes
@@ -55,16 +56,18 @@ def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | 
     decision = template.upsert(stored, command, tx.now_ms)
     if isinstance(decision, Rejection):
         return decision
-    has_changed = decision.after is not stored
+    has_changed = decision.after is not stored  # `upsert` returns the same object if there is nothing to change.
     if has_changed and not command.dry_run:
         if stored is not None:
+            # Unfinished runs that are pinned to the old revision still need a copy of it.
             tx.db.run("keep_template_revision", stored.name, stored.revision)
         template_rows.save(tx.db, decision.after)
         definition_scopes.record_template(tx.db, command.name)
         if stored is None or stored.spec.concurrency != command.spec.concurrency:
             # The new limit may let waiting runs start.
             slots.review(tx, ReviewSlots(command.name))
-    return UpsertedTemplate(template_uses.record(tx.db, decision.after), decision.outcome)
+    record_with_run_counts = template_uses.record(tx.db, decision.after)
+    return UpsertedTemplate(record_with_run_counts, decision.outcome)
 
 
 def _authorize_change(
@@ -82,7 +85,11 @@ def delete(tx: Transaction, group: list[DeleteTemplate]) -> list[Applied]:
 
 
 def _delete_one(tx: Transaction, command: DeleteTemplate) -> DeletedTemplate | Rejection:
-    """Delete a template, unless it has another owner, or a scheduler uses it and the command does not force it."""
+    """Delete a template, unless a scheduler uses it and the command does not force the deletion.
+
+    The owner is the Kubernetes resource that manages the template. If there is one, a command that names no owner is
+    rejected. A command that names an owner deletes only that owner's template, and otherwise does nothing.
+    """
     stored = template_rows.find(tx.db, command.name)
     if stored is None:
         return DeletedTemplate(False) if command.allow_missing else rejections.template_not_found(command.name)
@@ -101,6 +108,7 @@ def _delete_one(tx: Transaction, command: DeleteTemplate) -> DeletedTemplate | R
     tx.db.run("keep_template_revision", stored.name, stored.revision)
     tx.db.run("delete_template", command.name)
     if stored.spec.concurrency is not None:
+        # Waiting runs fall back to the limits stored with them, which may let some of them start.
         slots.review(tx, ReviewSlots(command.name))
     return DeletedTemplate(True)
 
@@ -135,6 +143,7 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
     run_info = template.Run(run_id, command.run_time_ms or tx.now_ms, command.time_zone)
     nodes = rendering.render(tx, stored, command.parameters_json, run_info, command.headers)
     if not isinstance(nodes, Rejection):
+        # Check the templates that this one's steps run, and fill in missing queues.
         nodes = flows.composer(tx, command.allowed).prepare(nodes, zone=command.time_zone)
     if isinstance(nodes, Rejection):
         return rendering.to_applied(nodes)
@@ -155,9 +164,10 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
     )
     writer.flush()
     if not command.is_reported:
-        # The caller will not report a failure of this run, so the template must count it.
+        # No scheduler or FlowRun resource reports this run's outcome, so a failure is counted on the template instead.
         tx.db.run("mark_direct_run", root)
     if key:
+        # Save the template's hash with the run key, so that a repeated request gets the same response.
         root_job = nodes[0].job
         tx.db.run(
             "mark_template_run", tx.get_or_create_queue(root_job.queue).id, root_job.name, key, stored.content_hash

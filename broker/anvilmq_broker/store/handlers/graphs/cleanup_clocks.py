@@ -1,7 +1,8 @@
-"""Stops the clock of a graph's clean-up while all of that clean-up is waiting for slots (rule 9.11).
+"""Pauses the time limit (the clock) of a graph's clean-up while it only waits for concurrency slots (rule 9.11).
 
-A flow is reviewed after each of its waves, from the time that one of its nested runs joins a line until no clean-up is
-in line. Other flows cost no statement.
+A clean-up step can run a template that limits its concurrent runs, and that nested run may have to wait for a slot.
+Once a nested run starts to wait, its flow is reviewed after each pass over the flow's nodes, until no clean-up is
+waiting. Other flows cost no SQL statement.
 """
 
 from __future__ import annotations
@@ -35,8 +36,12 @@ class _Node(NamedTuple):
 
     @property
     def awaits_slot(self) -> bool:
-        """Whether this graph is waiting for a slot. It has not let its steps start, and a timer limits its wait."""
-        return self.graph_flags & _UNOPENED == _UNOPENED and self.has_timer
+        """Whether this is a graph that is waiting for a slot.
+
+        No flag records that wait. It is inferred from a graph having a timer, which limits the wait, before it starts.
+        """
+        is_unstarted_graph = (self.graph_flags & _UNOPENED) == _UNOPENED
+        return is_unstarted_graph and self.has_timer
 
 
 _Children = defaultdict[int, list[_Node]]
@@ -73,7 +78,8 @@ def _review_flow(tx: Transaction, flow: int) -> list[Effect]:
     children: _Children = defaultdict(list)
     cleaning = []
     for number, parent, state, traits, started_at, expires_at in sorted(rows):
-        node = _Node(number, state, traits >> schema.GRAPH_SHIFT, bool(started_at), bool(expires_at))
+        graph_flags = traits >> schema.GRAPH_SHIFT
+        node = _Node(number, state, graph_flags, has_started=bool(started_at), has_timer=bool(expires_at))
         children[parent].append(node)
         if node.graph_flags & CLEANING:
             cleaning.append(number)
@@ -99,7 +105,11 @@ def _with_descendants(nodes: list[_Node], children: _Children) -> Iterator[_Node
 
 
 def _is_working(node: _Node, children: _Children) -> bool:
-    """Return whether a node is running or free to run, rather than waiting for its children or held by its graph."""
+    """Return whether a node is running or free to run, rather than waiting for other nodes.
+
+    `children` has only unfinished nodes. HELD means that the node's graph has not let it run yet, except that a node
+    that no worker runs, such as an approval, keeps the flag after it has started.
+    """
     if node.state == State.ACTIVE:
         return True
     if children[node.number]:
@@ -112,6 +122,7 @@ def _set_clock(tx: Transaction, number: int, waiters: list[int]) -> list[Effect]
 
     `waiters` are the nested runs that the clean-up is blocked on, because they are waiting for slots.
     """
+    # `left_ms` is stored only while the clock is stopped. `pause_left_ms` is how much longer it may stop in total.
     ((left_ms, pause_left_ms),) = tx.db.run("get_cleanup_clock", number)
     is_stopped = left_ms is not None
     should_be_stopped = bool(waiters)

@@ -110,14 +110,15 @@ class Expander:
 
         `revisions` has the revision that the run is pinned to, by template name. Other templates use their current one.
         """
-        call = graph.step_of(node).template
+        call = graph.step_of(node).template  # The template's name, with the run's time zone and permitted queues.
         limits = self._tx.limits
         assert call is not None
         assert job.flow is not None
         composer = composition.Composer(lambda name: self._find(name, revisions.get(name, "")), call.allowed, limits)
         if isinstance(spec := composer.load(node), Rejection):
             return spec
-        # A nested run is for the same time as its flow: a scheduler's tick, a requested time, or the flow's creation.
+        # A nested run inherits its flow's logical run time. That is the scheduled time if a scheduler started the flow,
+        # or else the time that the caller asked for, or else the flow's creation time.
         if job.origin is not None:
             at_ms = job.origin.tick_ms
         else:
@@ -125,6 +126,7 @@ class Expander:
         run = template.Run(ids.encode(job.created_ms, job.number), at_ms, call.zone)
         # Rendering reads only the spec, so the other fields are placeholders.
         stored = template.Template(call.name, spec, content_hash="", created_ms=0, updated_ms=0)
+        # A null parameter is dropped if it has a default, so that the default applies.
         given = without_nulls(spec.parameters, parameters).decode()
         nodes = template.render(stored, given, run, limits, node.job.headers)
         return nodes if isinstance(nodes, Rejection) else composer.prepare(nodes, zone=call.zone)

@@ -73,9 +73,9 @@ def jobs_in_held_slots(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
 
 
 def release_finished(tx: Transaction) -> None:
-    """Free the slots of graphs that have no unfinished job left, after their watched jobs have ended.
+    """Examine each graph whose watched job has ended, and free its slot or its place in line if the graph is done.
 
-    A holder that still has an unfinished job watches that job instead.
+    A graph that holds a slot and still has an unfinished job keeps the slot, and its row watches that job instead.
     """
     staged = tx.staged
     ended = sorted(staged.ended_watches)
@@ -83,9 +83,9 @@ def release_finished(tx: Transaction) -> None:
     for number in ended:
         staged.run_slot_watches[number] = False
     finished = []
-    for graph, held in tx.db.run_each("slots_watching", ended):
-        # A waiter watches only its own job, so it leaves the line when that ends.
-        remaining = tx.db.scalar("unfinished_job_of_graph", graph) if held else None
+    for graph, holds_slot in tx.db.run_each("slots_watching", ended):
+        # For a graph in line, the watched job is the graph itself, so it has ended and has nothing left to run.
+        remaining = tx.db.scalar("unfinished_job_of_graph", graph) if holds_slot else None
         if remaining is None:
             finished.append(graph)
         else:
@@ -100,7 +100,7 @@ def release(tx: Transaction, graphs: Sequence[int]) -> None:
         return
     freed = {slot for (slot,) in tx.db.run_each("delete_slots", graphs)}
     if freed and tx.staged.pinned:
-        # Retention pinned the finished parents inside these runs while they held slots. They may now be deleted.
+        # While a run holds a slot, its finished parent jobs are pinned, which exempts them from deletion by retention.
         pinned = {number for (number,) in tx.db.run_each("pinned_jobs_of_graphs", graphs)}
         if pinned:
             pins.unpin(tx, sorted(pinned))
@@ -112,7 +112,8 @@ def release(tx: Transaction, graphs: Sequence[int]) -> None:
 def review(tx: Transaction, task: ReviewSlots) -> None:
     """Apply a template's edited limit to one page of waiters, and leave the next page to a deferred task.
 
-    The waiters can be in any number of lines, because each key has its own.
+    If the template no longer has a limit, its waiters all start. Otherwise they get whatever slots are free under the
+    new limit. The waiters can be in many lines, because each concurrency key has its own.
     """
     if not tx.has_run_slots:
         return
@@ -122,10 +123,10 @@ def review(tx: Transaction, task: ReviewSlots) -> None:
         next_after, *_ = rows[-1]
     waiters = {graph: slot for graph, slot, template, held in rows if template == task.template and not held}
     limits = CurrentLimits(tx.db)
-    # `own_limit` is returned only for a deleted template. Any number will do, because only None matters here.
-    if waiters and limits.max_holders(task.template, own_limit=1) is None:
-        # The limit was removed. The waiters leave the line instead of getting slots, because a shared line can have
-        # other templates' runs in front.
+    # `own_limit` is the fallback for a deleted template, whose runs stay limited. Its value does not matter here.
+    is_limit_removed = bool(waiters) and limits.max_holders(task.template, own_limit=1) is None
+    if is_limit_removed:
+        # Take the waiters out of line. Granting them slots could stall behind other templates' runs in a shared line.
         release(tx, list(waiters))
         tx.staged.graph_nodes.update(waiters)
     else:

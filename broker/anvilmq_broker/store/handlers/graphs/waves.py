@@ -53,10 +53,20 @@ class Task(NamedTuple):
     jobs: Sequence[int] = ()
 
 
+def _needs_step_outcomes(job: Job, step: Step) -> bool:
+    """Return whether a node is a graph that may be able to start, clean up or finish, and so must read its steps."""
+    if step.kind not in _OWNERS:
+        return False
+    is_unstarted = bool(job.graph_flags & UNRESOLVED)
+    unfinished_steps = job.pending - 1  # `pending` has one extra count, so that only the broker can finish the graph.
+    return is_unstarted or unfinished_steps <= step.cleanup_steps
+
+
 class Wave:
     """One pass over a set of graph nodes. It plans a task for each node, loads what the tasks need, and runs them.
 
-    A wave has a budget, in units of work. The nodes that do not fit are left in `graph_nodes` for a later wave.
+    A wave has a budget, in units of work. `graph_nodes` is the set of nodes that later waves must examine, and the
+    nodes that do not fit are left there. An owner is a node that contains steps: a root, or a step that runs a template.
     """
 
     def __init__(self, tx: Transaction, numbers: list[int], units: int) -> None:
@@ -68,28 +78,24 @@ class Wave:
         self._definitions = graph_rows.definitions(tx.db, numbers)
         steps = {number: graph.step_of(node) for number, node in self._definitions.items()}
         dependents = [number for number in numbers if steps[number].depends_on]
-        # An owner is a node that contains steps. Once it has started, it has nothing to do until only its clean-up
-        # steps remain. `pending` counts a node's unfinished children, plus one for its graph's hold on it.
-        owners = [
-            number
-            for number, job in self._jobs.items()
-            if steps[number].kind in _OWNERS
-            and (job.graph_flags & UNRESOLVED or job.pending <= 1 + steps[number].cleanup_steps)
-        ]
+        owners = [number for number, job in self._jobs.items() if _needs_step_outcomes(job, steps[number])]
         step_rows = tx.db.run_each("step_outcomes", owners) if owners else []
         loops = [job for job in self._jobs.values() if steps[job.number].kind is StepKind.FOR_EACH]
-        # A running loop is examined whenever an item finishes, so it reads only the items that it can act on.
-        running = {job.number for job in loops if job.started_at_ms and job.pending > 1}
-        others = [job.number for job in loops if job.number not in running]
-        item_rows = tx.db.run_each("item_outcomes", others) if others else []
-        self._progress = {number: self._load_progress(number, steps[number]) for number in running}
+        # A running loop is examined whenever an item finishes, so it reads only the items that it can act on. Other
+        # loops read all of their items. `pending` is the number of unfinished items plus one.
+        running_loops = {job.number for job in loops if job.started_at_ms and job.pending > 1}
+        other_loops = [job.number for job in loops if job.number not in running_loops]
+        item_rows = tx.db.run_each("item_outcomes", other_loops) if other_loops else []
+        self._loop_progress = {number: self._load_progress(number, steps[number]) for number in running_loops}
         self._dependencies = graph_rows.outcomes(
             tx.db.run_each("dependency_outcomes", dependents) if dependents else []
         )
         self._children = graph_rows.outcomes([*step_rows, *item_rows])
-        # These are the steps that a completed step depends on, so they are not the last steps of their graph.
-        self._followed = {number for _, number, *_, completed_dependent in step_rows if completed_dependent}
-        # A received signal is stored as a checkpoint, which makes the node durable.
+        # A graph's default result comes from its last steps, so it leaves these out.
+        self._with_completed_dependent = {
+            number for _, number, *_, completed_dependent in step_rows if completed_dependent
+        }
+        # An approval stores the signals that it has received as checkpoints. `durable` means that it has some.
         signalled = [
             number for number in numbers if steps[number].kind is StepKind.SIGNAL and self._jobs[number].durable
         ]
@@ -108,20 +114,21 @@ class Wave:
         results = outcomes.results(tx, {outcome.number for task in tasks for outcome in task.inputs})
         self._spent = 0  # Loading and running each get the whole budget.
         for task in tasks:
-            if self._is_exhausted(task.job):
+            if self._defer_if_over_budget(task.job):
                 continue
             try:
                 task.act({outcome.name: results[outcome.number] for outcome in task.inputs})
             except expansion.Blocked:
-                # The node cannot be expanded yet. Leave it and the remaining tasks to a later wave.
+                # The node's template needs a key that a bulk add has reserved. Use up the budget, so that this node
+                # and the remaining tasks are left to a later wave.
                 self._spent = self._units
                 tx.staged.graph_nodes.add(task.job.number)
-            except SubstitutionError as error:
+            except SubstitutionError as error:  # For example, the node refers to a result that is missing.
                 self._changes.append(step_rules.fail(task.job, str(error), tx.now_ms))
         tx.staged.graph_work += self._spent
         if self._payloads:
             tx.db.run_rows("set_payloads", self._payloads)
-        self._cancel_abandoned()
+        self._cancel_descendants_of_unrun_steps()
         changes = saving.ChangeBuffer(tx, [change.before for change in self._changes])
         for change in self._changes:
             changes.apply(change)
@@ -138,7 +145,7 @@ class Wave:
         rows = db.run("held_items", loop, min(free, self._units + 1)) if free > 0 else []
         return 0, dict(rows)
 
-    def _cancel_abandoned(self) -> None:
+    def _cancel_descendants_of_unrun_steps(self) -> None:
         """Cancel the nodes that a retry reset, if their parent was then skipped or failed without releasing them."""
         ended = [change.before for change in self._changes if change.ended and change.before.pending > 1]
         abandoned = {
@@ -153,7 +160,7 @@ class Wave:
         """Return the first tasks whose results and jobs can be loaded within the budget."""
         selected, counted = [], set[int]()
         for task in tasks:
-            if not self._is_exhausted(task.job):
+            if not self._defer_if_over_budget(task.job):
                 size = sum(outcome.result_bytes for outcome in task.inputs if outcome.number not in counted)
                 counted.update(outcome.number for outcome in task.inputs)
                 self._spent += size // BYTES_PER_UNIT + len(task.jobs)
@@ -161,36 +168,42 @@ class Wave:
         self._tx.staged.graph_work += self._spent
         return selected
 
-    def _is_exhausted(self, job: Job) -> bool:
+    def _defer_if_over_budget(self, job: Job) -> bool:
         """Return whether the budget is spent. If so, the node is noted for a later wave."""
         if self._spent >= self._units:
             self._tx.staged.graph_nodes.add(job.number)
         return self._spent >= self._units
 
     def _plan(self, job: Job) -> Task | None:
-        """Return the task that moves a node forward, or None if it has nothing to do yet."""
+        """Return the task that moves a node forward, or None if it has nothing to do yet.
+
+        The cases are a running graph, a node that is being stopped, an item of a loop, a step that has yet to start,
+        and finally a running approval or loop.
+        """
         node = self._definitions[job.number]
         now = self._tx.now_ms
         step = graph.step_of(node)
         dependencies = self._dependencies[job.number]
-        is_running_graph = step.kind in _OWNERS and not job.graph_flags & UNRESOLVED
+        is_running_graph = step.kind in _OWNERS and not job.graph_flags & UNRESOLVED  # Starting clears the flag.
         if is_running_graph:
             return self._plan_owner(job, step)
         if job.is_stopping:
             if job.graph_flags & OWNER:
-                # The graph was stopped before it started. It is opened anyway, so that its children can finish.
+                # The graph was stopped before it started. Start it anyway, or its children could never finish.
                 return Task(job, lambda _: self._open(job, node, parameters=b""))
             return self._plan_stop(job)
         if step.in_loop:
             # An item that runs a template waits until its loop has started it.
             return Task(job, lambda _: self._open_item(job, node)) if job.started_at_ms else None
-        uses = {*step.uses, *step.reads}
-        inputs = [outcome for outcome in dependencies if outcome.completed and outcome.name in uses]
+        referenced_steps = {*step.uses, *step.reads}
+        inputs = [outcome for outcome in dependencies if outcome.completed and outcome.name in referenced_steps]
         is_running_loop_or_approval = job.is_jobless and job.started_at_ms
         if not is_running_loop_or_approval:
-            change = step_rules.skip_for_dependencies(job, step, dependencies, now)
-            if (change := change or step_rules.check_inputs(job, inputs, now)) is not None:
-                return Task(job, lambda _: self._end_unstarted(change, node))
+            # The step starts, unless the outcomes of its dependencies skip it or its inputs are too large.
+            skip = step_rules.skip_for_dependencies(job, step, dependencies, now)
+            ending = skip or step_rules.check_inputs(job, inputs, now)
+            if ending is not None:
+                return Task(job, lambda _: self._end_unstarted(ending, node))
             return Task(job, partial(self._start, job, node), inputs)
         if step.kind is StepKind.SIGNAL:
             return None  # The approval is still waiting for its signal.
@@ -226,7 +239,11 @@ class Wave:
             return Task(job, lambda sources: self._complete(job, *sources[children[0].name].stored), children)
         if step.result:
             return self._plan_result(job, step, children)
-        last = [one for one in children if one.completed and not one.cleanup and one.number not in self._followed]
+        last = [
+            one
+            for one in children
+            if one.completed and not one.cleanup and one.number not in self._with_completed_dependent
+        ]
         build = partial(step_rules.root_result, last, is_step=step.kind is StepKind.TEMPLATE)
         return Task(job, lambda sources: self._complete(job, *build(sources)), step_rules.select_results(last))
 
@@ -268,8 +285,8 @@ class Wave:
         return Task(job, fail, jobs=[outcome.number for outcome in (broken[0], *failed[:1])])
 
     def _plan_items(self, job: Job, node: NewNode, inputs: list[Outcome]) -> Task | None:
-        if job.number in self._progress:
-            failures, due = self._progress[job.number]
+        if job.number in self._loop_progress:
+            failures, due = self._loop_progress[job.number]
             if failures:
                 return Task(job, lambda _: self._skip_items(list(due), failures), jobs=list(due))
             if len(due) > self._units:
@@ -327,20 +344,20 @@ class Wave:
         """
         step = graph.step_of(node)
         children = self._children[job.number]
-        created = 0
+        new_children = 0
         if not children and not job.is_stopping:
-            step, created, cost = self._expander.add_template(job, node, parameters)
+            step, new_children, cost = self._expander.add_template(job, node, parameters)
             self._set_payload(job, parameters)
             self._spent += cost
         if step.concurrency:
             self._spent += _SLOT_UNITS
         if step.concurrency and not job.is_stopping and not slots.take(self._tx, job, step.concurrency):
-            if not job.awaits_slot:
-                self._changes.append(slot_rules.wait(job, step.concurrency, created, self._tx.now_ms))
+            if not job.awaits_slot:  # The graph has only now joined the line, so start the timer for its wait.
+                self._changes.append(slot_rules.wait(job, step.concurrency, new_children, self._tx.now_ms))
                 cleanup_clocks.note_waiter(self._tx, job)
             return
-        self._changes.append(step_rules.start(job, self._tx.now_ms, new_items=created, timeout_ms=step.timeout_ms))
-        if not created:
+        self._changes.append(step_rules.start(job, self._tx.now_ms, new_items=new_children, timeout_ms=step.timeout_ms))
+        if not new_children:
             # No new child will finish and trigger the graph, so examine it again in case it has nothing left to do.
             self._tx.staged.graph_nodes.add(job.number)
         self._tx.staged.graph_nodes.update(child.number for child in children if child.unfinished)
@@ -377,7 +394,7 @@ class Wave:
         step, values = graph.step_of(node), list[msgspec.Raw]()
         sources: Sources | None = None
         for number, key in due.items():
-            if self._is_exhausted(job):
+            if self._defer_if_over_budget(job):
                 return
             item_job, payload = self._jobs[number], node.job.data
             try:

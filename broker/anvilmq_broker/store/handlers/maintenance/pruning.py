@@ -155,8 +155,8 @@ def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
     """
     deleted: list[int] = []
     needed: list[int] = []
-    remembered: list[int] = []
-    # A parent inside a run that holds a slot is needed too. No lookup is necessary if no run has a slot.
+    remembered: list[int] = []  # Deleted jobs whose custom IDs or results are copied for the event log.
+    # A parent inside a run that holds a concurrency slot is needed too. No lookup is necessary if no run has a slot.
     unneeded = [number for number, is_needed, *_ in rows if not is_needed] if tx.has_run_slots else []
     in_slots = {number for (number,) in tx.db.run_each("parents_in_slots", unneeded)} if unneeded else ()
     for number, is_needed, queue_id, state, prune_at, is_remembered in rows:

@@ -41,7 +41,7 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
     if command.action in _QUEUE_ACTIONS and not _exists(tx, command.filter.queue):
         return Applied(rejections.queue_not_found(command.filter.queue), [])
     if command.dry_run:
-        # Counting is cheap, but `skip_compensated` examines each job, so it keeps the batch size of a real run.
+        # A dry run may exceed MAX_JOBS because counting is cheap, unless `skip_compensated` makes it examine each job.
         limit = min(command.limit, MAX_JOBS) if command.skip_compensated else command.limit
         selection = bulk_selection.select(tx, command, limit)
         if command.action in (BulkAction.RETRY, BulkAction.REDRIVE):
@@ -103,24 +103,27 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
 
     The batch may cover only the first part of the selection. The result's cursor then points to the rest.
     """
-    # Matching descendants join their parent's batch. Otherwise the parent could run before they were retried.
     trees, cursor = selection.load_subtrees(tx)
-    matching = {job.number for job in trees.tops}
-    matching.update(
-        child.number for child in _retryable(tx, command, selection, sorted(trees.parents.keys() - matching))
-    )
+    selected = trees.tops
+    # Matching descendants join their parent's batch. Otherwise the parent could run before they were retried.
+    matching = {job.number for job in selected}
+    descendants = sorted(trees.parents.keys() - matching)
+    matching.update(child.number for child in _retryable(tx, command, selection, descendants))
     jobs = [job for job in trees.jobs if job.number in matching]
+
+    # A graph gets a batch of its own, because retrying one step can reset all of them.
     if jobs[0].graph_flags:  # The oldest job is a node of a graph.
         return _retry_graph(tx, command, selection, jobs)
-    if (first := next((job for job in trees.tops if job.graph_flags), None)) is not None:
-        # A graph gets a batch of its own, because retrying one step can reset all of them.
-        return _retry(tx, command, selection.before(first.number))
+    first_graph_node = next((job for job in selected if job.graph_flags), None)
+    if first_graph_node is not None:
+        return _retry(tx, command, selection.before(first_graph_node.number))
     # Any remaining graph was called by a handler. Leave its jobs out, because the plan for its caller covers them.
     in_graphs = set[int]()
     for job in trees.jobs:
         if job.graph_flags or trees.parents.get(job.number) in in_graphs:
             in_graphs.add(job.number)
     jobs = [job for job in jobs if job.number not in in_graphs]
+
     allowed = command.filter.allowed
     refused: dict[int, Rejection] = {}
     plan = retry_plans.build(tx, [Reset(jobs)], allowed)
@@ -133,10 +136,11 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
         # A bulk add is in progress. The engine repeats this command afterwards.
         return Applied(BLOCKED, [])
     if isinstance(plan, Rejection):
-        # Each job could be retried alone, but their calls compete for a key or a slot. The oldest one goes first.
-        if len(trees.tops) > 1:
-            return _retry(tx, command, selection.before(trees.tops[1].number))
-        return Applied(_result(0, trees, {trees.tops[0].number: plan}, cursor), [])
+        # Each job could be retried alone, but the jobs that they called compete for a key or a concurrency slot.
+        # Shrink the batch to the oldest job, and skip that job if it is still refused.
+        if len(selected) > 1:
+            return _retry(tx, command, selection.before(selected[1].number))
+        return Applied(_result(0, trees, {selected[0].number: plan}, cursor), [])
     effects = retries.apply(tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts)
     result = _result(len(jobs), trees, refused, cursor)
     return Applied(replace(result, warnings=plan.slots.warnings), effects)
@@ -149,6 +153,7 @@ def _refused_jobs(tx: Transaction, jobs: list[Job], allowed: list[str] | None) -
     """
     refused = retry_plans.key_conflicts(tx, jobs)
     for job in jobs:
+        # Only a durable handler can have called other jobs. Planning its retry alone shows whether they are at fault.
         if job.durable and job.number not in refused:
             plan = retry_plans.build(tx, [Reset([job])], allowed)
             if isinstance(plan, Rejection):
@@ -157,19 +162,22 @@ def _refused_jobs(tx: Transaction, jobs: list[Job], allowed: list[str] | None) -
 
 
 def _retry_graph(tx: Transaction, command: BulkBatch, selection: Selection, jobs: list[Job]) -> Applied:
-    """Retry the matching nodes of the first job's graph. Skipped steps did not fail, so they are left alone."""
+    """Retry together all nodes of the first job's flow that match the filter, even those beyond this selection.
+
+    Skipped steps did not fail, so they are left alone. The selected jobs of other flows are left for the next batch.
+    """
     assert jobs[0].flow is not None
     graph = StoredGraph(tx, jobs[0].flow)
-    # This batch consumes the leading matches that are nodes of this flow's graphs. The cursor moves past them.
+    graph_nodes = [job.number for job in graph.jobs.values() if job.graph_flags]
+    # The cursor moves past the selected jobs, up to the first one that is not a node of this flow's graphs.
     consumed = list(
         takewhile(lambda job: job.number in graph.jobs and graph.jobs[job.number].graph_flags, selection.matches)
     )
-    cursor = (
-        selection.next
-        if len(consumed) == len(selection.matches)
-        else replace(selection.start, after=consumed[-1].number)
-    )
-    matching = _retryable(tx, command, selection, [job.number for job in graph.jobs.values() if job.graph_flags])
+    if len(consumed) == len(selection.matches):
+        cursor = selection.next
+    else:
+        cursor = replace(selection.start, after=consumed[-1].number)
+    matching = _retryable(tx, command, selection, graph_nodes)
     targets = [graph.jobs[node.number] for node in matching if node.finish_reason not in step_rules.SKIPPED]
     # Earlier batches have dealt with the nodes before the cursor.
     targets = [job for job in targets if job.number > selection.start.after]
@@ -178,6 +186,7 @@ def _retry_graph(tx: Transaction, command: BulkBatch, selection: Selection, jobs
     allowed = command.filter.allowed
     plan = retry_plans.build(tx, [graph.plan(targets, allowed)], allowed)
     if plan is BLOCKED:
+        # A bulk add is in progress. The engine repeats this command afterwards.
         return Applied(BLOCKED, [])
     if isinstance(plan, Rejection):
         return Applied(BulkResult(skipped=len(consumed), skip_reasons={plan.reason: plan.message}, next=cursor), [])
@@ -194,10 +203,10 @@ def _retryable(
 
 
 def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    """Redrive the selected follow-up jobs, or only count them in a dry run.
+    """Rerun the failed jobs that the selected dead-letter jobs (follow-ups) report, or only count them in a dry run.
 
-    A follow-up job is skipped if a workflow has already handled the failure, or, with `skip_compensated`, if the failed
-    job may have undone its work.
+    A follow-up is skipped if a workflow has already handled the failure, or, with `skip_compensated`, if the failed
+    job may have undone its work. The result lists those failed jobs in `handled` (dry runs only) and `ids` respectively.
     """
     handled, compensated = redrives.skipped_failures(tx, command, [job.number for job in selection.matches])
     follow_ups = [job for job in selection.matches if job.number not in compensated and job.number not in handled]
@@ -237,7 +246,10 @@ def _promote(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
 
 
 def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    """Cancel the selected jobs. Those that were already asked to stop are skipped, unless the command forces it."""
+    """Cancel the selected jobs. Those that were already asked to stop are skipped, unless the command forces it.
+
+    A jobless node is one that no worker runs, such as a graph or a loop. Its descendants must be cancelled with it.
+    """
     jobs = [job for job in selection.load(tx) if command.force or not job.cancel_requested]
     if any(job.is_jobless for job in jobs):
         return _cancel_with_steps(tx, command, selection)

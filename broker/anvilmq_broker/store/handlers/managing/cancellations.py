@@ -126,33 +126,35 @@ def cancel_all(
 def _spare_cleanup(
     tx: Transaction, jobs: Sequence[Job], target: int, *, timed_out: bool
 ) -> tuple[set[int], dict[int, int]]:
-    """Decide how a cancellation of `jobs`, which has parents first, makes way for clean-up steps.
+    """Decide which of the jobs being cancelled keep running as clean-up, and which must wait for clean-up to end.
+
+    `jobs` must list parents before their children. `target` and `timed_out` are those of `cancel_all`.
 
     Returns:
-        The numbers of the jobs to leave running because they are part of a clean-up, and the time limit in
-        milliseconds of each node that must wait for clean-up. A limit of 0 means none.
+        The numbers of the jobs to leave running, and the time limit in milliseconds of each node that must wait, by
+        job number. A limit of 0 means none.
     """
     # If the flow's root has timed out, there is no outer graph whose clean-up could be waiting for these jobs.
-    is_whole_flow_late = timed_out and jobs[0].level == 1
-    owing = set() if is_whole_flow_late else _flows_owing_cleanup(tx, jobs)
-    has_cleanup = any(job.graph_flags & CLEANUP and not job.terminal for job in jobs)
-    if not owing and not has_cleanup:
+    has_root_timed_out = timed_out and jobs[0].level == 1
+    flows_with_cleanup = set() if has_root_timed_out else _flows_owing_cleanup(tx, jobs)
+    includes_cleanup = any(job.graph_flags & CLEANUP and not job.terminal for job in jobs)
+    if not flows_with_cleanup and not includes_cleanup:
         return set(), {}
     edges = tx.db.run_each("ancestor_edges", [job.number for job in jobs if job.level > 1])
     parents = {child: parent for parent, child, *_ in edges}
-    spared, waiting = cleanup.spare(jobs, parents, target, owing)
+    spared, waiting = cleanup.spare(jobs, parents, target, flows_with_cleanup)
     definitions = graph_rows.definitions(tx.db, sorted(waiting)) if waiting else {}
     steps = {number: graph.step_of(node) for number, node in definitions.items()}
-    # A graph that is still waiting for its slot has nothing to undo, and must not run anything without the slot.
-    if idle := _jobs_without_slot(jobs, parents, steps):
-        started = [job for job in jobs if job.number not in idle]
-        spared, waiting = cleanup.spare(started, parents, target, owing)
+    # A graph that is still waiting for its concurrency slot has nothing to undo, so decide again without its jobs.
+    if unstarted := _jobs_without_slot(jobs, parents, steps):
+        started = [job for job in jobs if job.number not in unstarted]
+        spared, waiting = cleanup.spare(started, parents, target, flows_with_cleanup)
     limits = {number: step.cleanup_limit_ms for number, step in steps.items() if number in waiting}
     has_own_cleanup = any(not job.terminal for job in jobs if job.number in spared)
     if timed_out and limits.get(target) == 0 and not has_own_cleanup:
-        # The target has no clean-up of its own, and waits only so that an outer graph cleans up after its steps stop.
-        # It borrows the longest limit in its flow, because a step that never stops would otherwise defeat the deadline.
-        flow = min(owing)  # The jobs are the target and its descendants, so they all belong to this one flow.
+        # The target waits only so that an outer graph's clean-up starts after the target's steps have stopped. Without
+        # a limit, a step that never stops would keep it waiting forever, so it uses the longest limit in its flow.
+        flow = min(flows_with_cleanup)  # The jobs are the target and its descendants, so there is only one flow.
         infos = graph_rows.infos(tx.db, flow).values()
         limits[target] = max(info.cleanup_limit_ms for _, info in infos)
     return spared, limits
@@ -163,7 +165,7 @@ def _flows_owing_cleanup(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
 
     A flow is considered only if `jobs` includes one of its graphs or loops that has unfinished children.
     """
-    # The graph's hold on a node counts as one pending child, so real children make it more than 1.
+    # Graphs and loops are jobless nodes. Their `pending` is the number of unfinished children plus one.
     busy = {job.flow.number for job in jobs if job.flow and job.is_jobless and job.pending > 1}
     if not busy:
         return set()
@@ -184,10 +186,13 @@ def _jobs_without_slot(jobs: Sequence[Job], parents: Mapping[int, int], steps: M
 
 
 def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
-    """Handle the expiry of a graph's timer, unless the timer is stale (rules 9.11 and 9.14).
+    """Act on a graph whose timer has expired, unless the timer is stale (rules 9.11 and 9.14).
 
-    Depending on the graph's phase, the timer limits its wait for a slot, its clean-up, its whole run, or its wait for
-    cancel_effects steps to stop.
+    A graph has one timer, whose meaning depends on what the graph is doing:
+
+    - Waiting for a concurrency slot, or cleaning up: the graph fails, and everything in it is cancelled.
+    - Running: it has passed its deadline. Its steps are cancelled, except for the clean-up steps.
+    - Stopping: it gives up waiting for its cancelled steps, and begins to clean up, or finishes if it has no clean-up.
     """
     job = tx.load(ref)
     if job is None or job.terminal or not lifecycle.has_expired(job.starts, job.expires_at_ms, tx.now_ms):
@@ -203,8 +208,8 @@ def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
         _, _, cancel_effects = cancel_all(tx, nodes, messages.other_steps, force=True, reasons=messages.failed_steps)
         return effects + cancel_effects
     if job.graph_flags & CLEANING:
-        is_in_line = any(node.awaits_slot for node in nodes)
-        problem = cleanup.CLEANUP_TIMED_OUT_IN_LINE if is_in_line else cleanup.CLEANUP_TIMED_OUT
+        cleanup_awaits_slot = any(node.awaits_slot for node in nodes)
+        problem = cleanup.CLEANUP_TIMED_OUT_IN_LINE if cleanup_awaits_slot else cleanup.CLEANUP_TIMED_OUT
         effects = saving.save(tx, cleanup.fail(job, [job.finish_message, problem], tx.now_ms))
         _, _, cancel_effects = cancel_all(tx, nodes, problem, force=True)
         return effects + cancel_effects
@@ -213,7 +218,7 @@ def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
             tx, [job, *nodes], cleanup.DEADLINE_EXCEEDED, target=job.number, timed_out=True
         )
         return cancel_effects
-    # Some steps have ignored their cancellation. Stop waiting for them, and either finish or begin to clean up.
+    # The graph is stopping, and some of its steps have ignored their cancellation.
     if not step.cleanup_steps:
         effects = saving.save(tx, cleanup.finish_stopped(job, tx.now_ms))
         _, _, cancel_effects = cancel_all(tx, [node for node in nodes if node.is_stopping], force=True)

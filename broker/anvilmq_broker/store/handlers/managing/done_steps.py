@@ -78,7 +78,8 @@ def obstacle_of(job: Job) -> str | None:
         return "it is not a step of a graph; retry it instead"
     if not job.terminal:
         return "it has not finished; wait for it, or cancel it first"
-    # A restart makes a step UNRESOLVED until its graph releases it, so an earlier attempt cannot bypass an approval.
+    # UNRESOLVED means that the graph has not given the step its inputs since a retry restarted it. Attempts from before
+    # that restart do not count, because the step could otherwise bypass an approval that it must wait for again.
     if not job.starts or job.graph_flags & UNRESOLVED:
         return "it was not attempted; retry the flow instead"
     return None
@@ -117,15 +118,16 @@ def complete(tx: Transaction, steps: Sequence[Job], done: DoneSteps) -> list[Eff
         result, content_type = step_rules.unavailable(f"it was {note} without a result")
     changes = saving.ChangeBuffer(tx, tx.load_many([step.number for step in steps]))
     for earlier in steps:
-        held = changes.jobs[earlier.number]
-        change = step_rules.complete(held, result, tx.now_ms, content_type)
+        reset_job = changes.jobs[earlier.number]
+        change = step_rules.complete(reset_job, result, tx.now_ms, content_type)
         has_error = earlier.finish_message and earlier.state is not State.COMPLETED
         run_time_ms = max(earlier.finished_at_ms - earlier.started_at_ms, 0) if earlier.started_at_ms else 0
         job = replace(
             change.job,
             finish_message=truncate_message(f"{note} after: {earlier.finish_message}" if has_error else note),
-            graph_flags=held.graph_flags & ~HELD,
-            # The step finishes now, but the time that it waited for its repair is not run time.
+            # The retry set HELD to make the step wait for its dependencies, which it no longer needs to do.
+            graph_flags=reset_job.graph_flags & ~HELD,
+            # Backdate the start, so that the step keeps its original duration although it finishes now.
             started_at_ms=tx.now_ms - run_time_ms,
             attempt=earlier.attempt,
             compensating=False,

@@ -59,7 +59,10 @@ class Reset(NamedTuple):
 
 
 class StoredGraph:
-    """The jobs and steps of one flow, which can contain several graphs."""
+    """The jobs and steps of one flow, which can contain several graphs. Nodes are identified by their job numbers.
+
+    A retry either restarts a node from scratch, or resumes it with the children and checkpoints that it already has.
+    """
 
     def __init__(self, tx: Transaction, root: JobRef, nodes: Sequence[Job] | None = None) -> None:
         """Load and index the flow's edges and steps. Pass `nodes` if its jobs have already been loaded."""
@@ -67,90 +70,99 @@ class StoredGraph:
             nodes = flows.nodes_of(tx, root)
         self.jobs = {job.number: job for job in nodes}
         self._db = tx.db
-        self._done: set[int] = set()  # The steps that the retry marks as done instead of running.
+        self._marked_done: set[int] = set()  # The steps that the retry marks as done instead of running.
         self._parents = {child: parent for child, parent, _ in tx.db.run("flow_edges", root.number)}
         self._children: defaultdict[int, list[int]] = defaultdict(list)
         for child, parent in self._parents.items():
             self._children[parent].append(child)
-        self._infos: dict[int, StepInfo] = {}
-        self._names: dict[int, str] = {}
+        self._step_infos: dict[int, StepInfo] = {}  # Summaries of the nodes that have a stored step definition.
+        self._step_names: dict[int, str] = {}
         # By graph, the job number of each step name.
         self._steps: defaultdict[int, dict[str, int]] = defaultdict(dict)
         for number, name, info, owner in tx.db.run("graph_infos", root.number):
-            self._infos[number] = graph_rows.decode_info(info)
+            self._step_infos[number] = graph_rows.decode_info(info)
             if name:
-                self._names[number] = name
+                self._step_names[number] = name
                 self._steps[owner][name] = number
         # By step, the steps that must run again if it does.
         self._dependents: defaultdict[int, list[int]] = defaultdict(list)
         for steps in self._steps.values():
-            cleanups = [number for number in steps.values() if self._infos[number].cleanup]
+            cleanups = [number for number in steps.values() if self._step_infos[number].cleanup]
             for number in steps.values():
                 # A graph must clean up again after any ordinary step runs again, so clean-up depends on every one.
-                if not self._infos[number].cleanup:
+                if not self._step_infos[number].cleanup:
                     self._dependents[number] += cleanups
-                for name in self._infos[number].depends_on:
+                for name in self._step_infos[number].depends_on:
                     self._dependents[steps[name]].append(number)
 
     def plan(self, targets: Sequence[Job], allowed: list[str] | None, *, restart: bool = False) -> Reset | Rejection:
-        """Plan a retry of finished steps and items, or return a rejection. A root stands for all of its failed steps.
+        """Decide which jobs a retry resets and which it deletes, or return a rejection. This writes nothing.
 
         Args:
+            targets: The finished steps and items to retry. Passing a graph's root retries all of its failed steps.
             allowed: The queue patterns that the caller may access, or None for all queues.
             restart: Whether the targets start from scratch, like the steps downstream of them.
         """
-        queues = [*(job.queue for job in self.jobs.values()), *(info.queue for info in self._infos.values())]
+        queues = [*(job.queue for job in self.jobs.values()), *(info.queue for info in self._step_infos.values())]
         if (rejection := queue_scope.check_queues(set(queues), allowed)) is not None:
             return rejection
         for target in targets:
             if (rejection := self._check_retained(target)) is not None:
                 return rejection
         chosen = self._choose(targets)
-        # The chosen nodes and the graphs and loops around them.
-        path = {node for number in chosen for node in self._path(number)}
-        if (owner := self._find_cleaning(path)) is not None:
+        chosen_and_ancestors = {node for number in chosen for node in self._path(number)}
+        if (owner := self._find_cleaning(chosen_and_ancestors)) is not None:
             return rejections.cleaning_up(owner)
-        # A restarted node starts from scratch, so its descendants are deleted. A reopened one keeps its progress.
-        restarted = self._restarted(chosen, path, targets if restart else ())
+
+        # A restarted node starts from scratch, so its descendants are deleted. The other nodes keep their progress.
+        restarted = self._restarted(chosen, chosen_and_ancestors, targets if restart else ())
         removed = self._descendants(restarted)
-        reopened = {number for number in path if self.jobs[number].terminal}
+        reopened = {number for number in chosen_and_ancestors if self.jobs[number].terminal}
         removed_numbers = {job.number for job in removed}
-        numbers = ((chosen | reopened | restarted) & self.jobs.keys()) - removed_numbers
-        candidates = [self.jobs[number] for number in sorted(numbers)]
-        jobs = [job for job in candidates if _has_progressed(job)]
-        if (rejection := self._check_idle(jobs, removed)) is not None:
+        affected = ((chosen | reopened | restarted) & self.jobs.keys()) - removed_numbers
+        candidates = [self.jobs[number] for number in sorted(affected)]
+        # A step that is still waiting for its dependencies has nothing to reset.
+        to_reset = [job for job in candidates if _has_progressed(job)]
+        if (rejection := self._check_idle(to_reset, removed)) is not None:
             return rejection
-        gates = {job.number: self._gate(job) for job in jobs if job.number in restarted}
-        to_run = {job.number for job in jobs} - self._done
-        templates = self._current_templates(path - restarted, to_run, removed_numbers)
+        start_options = {job.number: self._start_options(job) for job in to_reset if job.number in restarted}
+
+        # The graphs that resume switch to the current versions of their templates.
+        to_run = {job.number for job in to_reset} - self._marked_done
+        templates = self._current_templates(chosen_and_ancestors - restarted, to_run, removed_numbers)
         if isinstance(templates, Rejection):
             return templates
+        # A root without a template of its own can still have steps that run templates.
         nesting_steps = {
             number: [step for step in self._steps[number].values() if self._kind(step) in _NESTING]
             for number, template in templates.items()
             if template is None and self._kind(number) is StepKind.ROOT
         }
-        runs = self._reopened_runs(job for job in jobs if job.number not in restarted)
-        children_first = jobs[::-1]
-        return Reset(children_first, gates, removed, templates, nesting_steps, frozenset(path), runs)
+        runs = self._reopened_runs(job for job in to_reset if job.number not in restarted)
+        children_first = to_reset[::-1]
+        return Reset(
+            children_first, start_options, removed, templates, nesting_steps, frozenset(chosen_and_ancestors), runs
+        )
 
     def plan_with_done(self, root: Job, steps: Mapping[str, Job], allowed: list[str] | None) -> Reset | Rejection:
         """Plan a retry of the whole graph in which `steps` are marked as done, or return a rejection.
 
-        Those steps do not run again, so they keep their children and checkpoints.
+        Those steps do not run again, so they keep their children and checkpoints. The plan's `markable` lists the other
+        failed or cancelled steps that the user could also mark as done.
         """
         for name, step in steps.items():
             if obstacle := self._obstacle_to_done(root, step):
                 return done_steps.rejection_for(name, obstacle)
-        self._done = {step.number for step in steps.values()}
+        self._marked_done = {step.number for step in steps.values()}
         reset = self.plan([root, *steps.values()], allowed)
         if isinstance(reset, Rejection):
             return reset
         resumed = {job.number for job in reset.jobs} - reset.restarted.keys()
         for name, step in steps.items():
+            # If an earlier step runs again, this one's inputs may change, so it would have to start from scratch.
             if step.number not in resumed:
                 return done_steps.rejection_for(name, "the retry repeats a step before it; repair that step first")
-        others = [self.jobs[number] for number in resumed - self._done]
+        others = [self.jobs[number] for number in resumed - self._marked_done]
         markable = frozenset(
             job.number for job in others if job.state in _UNSUCCESSFUL and not self._obstacle_to_done(root, job)
         )
@@ -168,12 +180,15 @@ class StoredGraph:
         return None
 
     def _reopened_runs(self, resumed: Iterable[Job]) -> dict[int, ReopenedRun]:
-        """Return the finished runs of graph templates among the resumed jobs, by job number."""
+        """Return the finished runs of graph templates among the resumed jobs, by job number.
+
+        These runs may need a concurrency slot again. A template that is a plain tree of jobs has no slots.
+        """
         runs = {}
         for job in resumed:
             steps = self._steps[job.number].values()
-            # A node without steps is not a graph, and neither is one whose template is a plain tree of jobs.
-            if not job.terminal or not steps or any(map(self._is_tree_root, steps)):
+            is_finished_graph = job.terminal and steps and not any(map(self._is_tree_root, steps))
+            if not is_finished_graph:
                 continue
             if name := self._template_name(job.number):
                 runs[job.number] = ReopenedRun(name, list(self._members(job.number)))
@@ -188,23 +203,23 @@ class StoredGraph:
 
     def _template_name(self, number: int) -> str:
         """Return the name of the template that a step or a flow's root runs, or an empty string if there is none."""
-        name: str | None = self._infos[number].template or self._db.scalar("template_of_flow", number)
+        name: str | None = self._step_infos[number].template or self._db.scalar("template_of_flow", number)
         return name or ""
 
     def _choose(self, targets: Sequence[Job]) -> set[int]:
         """Return the numbers of the nodes that must run again.
 
-        These are the targets other than roots, the failed nodes inside every target, and the items that a target's
-        loop skipped.
+        These are the targets themselves, the failed nodes inside them, and, if a target is an item of a loop, the items
+        that the loop skipped. A root is normally left out, because only its failed steps need to run.
         """
-        named = {job.number for job in targets if self._kind(job.number) is not StepKind.ROOT}
-        chosen = named | {number for job in targets for number in self._failures(job)}
-        # A root is chosen too if its clean-up failed, it was cancelled or it timed out. It may have no failed step.
+        non_roots = {job.number for job in targets if self._kind(job.number) is not StepKind.ROOT}
+        chosen = non_roots | {number for job in targets for number in self._failures(job)}
+        # A root whose clean-up failed, or that was cancelled or timed out, may have no failed step, so it is included.
         chosen |= {job.number for job in targets if job.finish_reason == FinishReason.CLEANUP_FAILED}
         chosen |= {job.number for job in targets if job.terminal and (job.cancel_requested or job.timed_out)}
         # Items of one loop have the same siblings, so one target per parent is enough.
-        by_parent = {self._parents.get(number): number for number in named}
-        return chosen | {skipped for number in by_parent.values() for skipped in self._skipped_siblings(number)}
+        one_per_parent = {self._parents.get(number): number for number in non_roots}
+        return chosen | {skipped for number in one_per_parent.values() for skipped in self._skipped_siblings(number)}
 
     def _restarted(self, chosen: set[int], path: set[int], forced: Sequence[Job]) -> set[int]:
         """Return the nodes that start from scratch, because their inputs may change or the caller asks for it."""
@@ -218,13 +233,13 @@ class StoredGraph:
 
     def _check_idle(self, reset: list[Job], removed: list[Job]) -> Rejection | None:
         """Reject a retry that would reset or remove a job that is running or has yet to clean up."""
-        steps = [job.number for job in reset if job.number in self._names]
+        steps = [job.number for job in reset if job.number in self._step_names]
         for job in (*reset, *removed, *self._descendants(steps)):
             if job.state is State.ACTIVE:
                 return rejections.step_active(job, self._step_name(job.number))
         # Deleting an unfinished clean-up step would abandon its work. A graph awaiting its slot has nothing to undo.
-        in_line = [job.number for job in self.jobs.values() if job.awaits_slot]
-        unstarted = _reachable(in_line, self._children)
+        awaiting_slot = [job.number for job in self.jobs.values() if job.awaits_slot]
+        unstarted = _reachable(awaiting_slot, self._children)
         for job in removed:
             is_pending_cleanup = job.graph_flags & CLEANUP and not job.terminal
             if is_pending_cleanup and job.number not in unstarted:
@@ -232,48 +247,61 @@ class StoredGraph:
         return None
 
     def _current_templates(
-        self, path: set[int], reset: set[int], removed: set[int]
+        self, resumed: set[int], reset: set[int], removed: set[int]
     ) -> dict[int, Template | None] | Rejection:
         """Return the template that each graph continues with after a retry, by job number (rule 9.13).
 
-        The value is None if the graph has no template, or inherits pinned revisions from a graph around it. The retry
-        is rejected if a run requires another version, or if a pinned run needs a step that its template has lost.
+        A pinned run keeps the revisions of its nested templates, instead of following later edits. The graphs nested in
+        it inherit those revisions, so their value is None, as it is for a graph without a template. The retry is
+        rejected if a run requires another version, or if a pinned run needs a step that its template has lost.
 
         Args:
-            path: The nodes that the retry continues without restarting them.
+            resumed: The nodes that the retry continues without restarting them.
             reset: The jobs that run again.
             removed: The jobs that the retry deletes.
         """
         templates: dict[int, Template | None] = {}
         pinned: set[int] = set()
         unfinished = {job.number for job in self.jobs.values() if not job.terminal}
-        remaining = (reset | unfinished) - removed
-        find = cache(partial(template_rows.find, self._db))
+        yet_to_run = (reset | unfinished) - removed
+        find_template = cache(partial(template_rows.find, self._db))
         # Parents have lower numbers, so each is visited before its children.
-        for number in sorted(remaining & self._infos.keys()):
-            is_inherited = self._parents.get(number) in pinned and not self.jobs[number].called
-            if is_inherited:
+        for number in sorted(yet_to_run & self._step_infos.keys()):
+            # A graph that a handler called is a separate run, so it inherits nothing.
+            inherits_pin = self._parents.get(number) in pinned and not self.jobs[number].called
+            if inherits_pin:
                 pinned.add(number)
             is_graph = bool(self._steps[number])
-            is_affected = is_inherited or number in path
+            is_affected = inherits_pin or number in resumed
             if not is_graph or not is_affected:
                 continue
             name = self._template_name(number)
-            current = find(name) if name else None
+            current = find_template(name) if name else None
             if name and (rejection := self._check_version(number, name, current)) is not None:
                 return rejection
-            templates[number] = None if is_inherited else current
-            if is_inherited or (current and current.spec.pins_runs):
+            templates[number] = None if inherits_pin else current
+            if inherits_pin or (current and current.spec.pins_runs):
                 pinned.add(number)
-                defined: set[str] = set()
-                if current:
-                    # A template that is a plain tree of jobs runs as one step, which has the template's name.
-                    defined = {node.key if node.step else name for node in current.spec.nodes}
-                for step, job in self._steps[number].items():
-                    if job in remaining and step not in defined:
-                        message = f"template {name!r} no longer has the step {step!r}; restore it, or start a new run"
-                        return Rejection("JOB_STATE", message)
+                if (rejection := self._check_steps_defined(number, name, current, yet_to_run)) is not None:
+                    return rejection
         return templates
+
+    def _check_steps_defined(
+        self, number: int, name: str, current: Template | None, yet_to_run: set[int]
+    ) -> Rejection | None:
+        """Reject a retry if a graph has yet to run a step that its template, called `name`, no longer defines.
+
+        `current` is None if the template has been deleted.
+        """
+        defined: set[str] = set()
+        if current:
+            # A template that is a plain tree of jobs runs as one step, which has the template's name.
+            defined = {node.key if node.step else name for node in current.spec.nodes}
+        for step_name, step_number in self._steps[number].items():
+            if step_number in yet_to_run and step_name not in defined:
+                message = f"template {name!r} no longer has the step {step_name!r}; restore it, or start a new run"
+                return Rejection("JOB_STATE", message)
+        return None
 
     def _check_version(self, number: int, name: str, current: Template | None) -> Rejection | None:
         """Reject a retry that would move a run from the version that it requires to another one."""
@@ -289,7 +317,7 @@ class StoredGraph:
         path = [self.jobs[number] for number in self._path(target.number)]
         completed = (job.number for job in path if job.state is State.COMPLETED)
         is_whole = all(step in self.jobs for number in completed for step in self._steps[number].values())
-        is_whole &= all(job.number in self._infos for job in path if job.is_jobless)
+        is_whole &= all(job.number in self._step_infos for job in path if job.is_jobless)
         is_attached = path[-1].level == 1 or path[-1].called
         return None if is_whole and is_attached else rejections.graph_incomplete(target)
 
@@ -305,28 +333,29 @@ class StoredGraph:
     def _failures(self, parent: Job) -> Iterator[int]:
         """Yield the numbers of the failed and cancelled descendants that a retry of this node must run again.
 
-        A step counts only if its outcome fails its graph, so the failure of an optional step does not.
+        An optional step that failed is left out, because it does not fail its graph. An optional step that was only
+        cancelled because its parent was stopped is included, because it never had the chance to finish.
         """
-        if parent.number in self._done or parent.state is State.COMPLETED:
+        if parent.number in self._marked_done or parent.state is State.COMPLETED:
             return
         was_stopped = parent.state is State.CANCELLED or parent.timed_out or parent.cancel_requested
         was_stopped |= parent.finish_reason in (FinishReason.DEADLINE_EXCEEDED, FinishReason.SLOT_TIMEOUT)
         for number in self._children[parent.number]:
             job = self.jobs[number]
             is_failure = job.state in _UNSUCCESSFUL
-            is_step = job.number in self._names
+            is_step = job.number in self._step_names
             if is_step:
-                # Stopping the flow is not a failure of its optional steps, so they get to run too.
                 was_interrupted = was_stopped and job.state is not State.FAILED
-                optional = self._infos[job.number].optional and not was_interrupted
-                state = State.CANCELLED if job.cancel_requested and not job.terminal else job.state
+                optional = self._step_infos[job.number].optional and not was_interrupted
+                is_being_cancelled = job.cancel_requested and not job.terminal
+                state = State.CANCELLED if is_being_cancelled else job.state
                 outcome = step_rules.Outcome(
                     job.number, name="", optional=optional, state=state, reason=job.finish_reason
                 )
                 is_failure = outcome.counts_as_failed
             if is_failure:
                 yield job.number
-            # A graph or loop that is still running can already have failed children.
+            # An unfinished jobless node, such as a running graph or loop, can already have failed children.
             may_contain_failures = is_failure if job.terminal else job.is_jobless
             if may_contain_failures:
                 yield from self._failures(job)
@@ -352,15 +381,22 @@ class StoredGraph:
         return path
 
     def _kind(self, number: int) -> StepKind:
-        return self._infos[number].kind if number in self._infos else StepKind.JOB
+        return self._step_infos[number].kind if number in self._step_infos else StepKind.JOB
 
     def _is_tree_root(self, number: int) -> bool:
-        return number in self._infos and self._kind(number) is StepKind.JOB and bool(self._infos[number].template)
+        return (
+            number in self._step_infos
+            and self._kind(number) is StepKind.JOB
+            and bool(self._step_infos[number].template)
+        )
 
-    def _gate(self, job: Job) -> Gate:
-        """Return the delay, expiry and LIFO options that apply when a restarted job is released."""
-        if job.number in self._infos:
-            return Gate(*self._infos[job.number].gate)
+    def _start_options(self, job: Job) -> Gate:
+        """Return the delay, expiry and LIFO options that apply when its graph lets a restarted job run.
+
+        A step takes them from its stored definition. Any other job keeps those that it still has, or else the defaults.
+        """
+        if job.number in self._step_infos:
+            return Gate(*self._step_infos[job.number].gate)
         return job.gate or Gate()
 
     def _keeps_old_result(self, number: int) -> bool:
@@ -368,15 +404,15 @@ class StoredGraph:
 
         A loop or a nested run would reuse its children's results, and a durable handler would reuse its saved steps.
         """
-        if number in self._done:
+        if number in self._marked_done:
             return False
         has_children = self._kind(number) in (StepKind.FOR_EACH, StepKind.TEMPLATE)
         return (has_children or self.jobs[number].durable) and self.jobs[number].state is State.COMPLETED
 
     def _step_name(self, number: int) -> str:
-        while number not in self._names and number in self._parents:
+        while number not in self._step_names and number in self._parents:
             number = self._parents[number]
-        return self._names.get(number) or self.jobs[number].name
+        return self._step_names.get(number) or self.jobs[number].name
 
     def _descendants(self, numbers: Iterable[int]) -> list[Job]:
         return [self.jobs[number] for number in sorted(_reachable(numbers, self._children))]
