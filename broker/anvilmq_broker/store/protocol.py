@@ -348,6 +348,7 @@ def effects_of(change: Change) -> list[Effect]:
     if before.token is not None and after.token is None:
         outcome = change.attempt_outcome
         effects.append(Freed(after.queue, after.name, after.number, before.token, outcome, before.started_at_ms))
+    # A job in a group is never reported as queued or parked (delayed), because its group decides when it is ready.
     if change.ended:
         effects.append(Ended(after.queue, after.number, after.created_ms, int(after.state), after.finish_reason))
     elif after.ready_at_ms is not None and not after.group_id:
@@ -361,7 +362,8 @@ def effects_of(change: Change) -> list[Effect]:
     elif change.attempt_outcome == AttemptOutcome.STALLED and not change.ended:
         effects.append(Setback(after.queue, after.ref, failed=False))
     if after.expires_at_ms and not after.starts and (before.starts or before.expires_at_ms != after.expires_at_ms):
-        # Restart the expiry timer after an undelivered claim, or start it when a parent stops waiting for children.
+        # The job must start by a deadline, and needs a timer. Either its only start was undone because it never reached
+        # the worker, or the deadline is new, as when a parent stops waiting for its children.
         effects.append(Expires(after.number, after.created_ms, after.expires_at_ms))
     return effects
 

@@ -55,7 +55,7 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
     cache.next_event = max(cache.next_event, db.scalar("highest_event") or 1)
     cache.counts = dict(db.run("all_counts"))
     for queue_id, name, controls in queue_rows.load_all(db):
-        # A deleted queue keeps its row, and must not cost a statement unless it has been used again.
+        # A deleted (obliterated) queue keeps its row. Skip the query for its next due job, unless it has jobs again.
         queued = (cache.jobs_in(schema.count_key(queue_id, state)) for state in (State.WAITING, State.DELAYED))
         is_deleted = controls.obliterated and not any(queued)
         next_ready_at = NEVER if is_deleted else find_next_ready_at(db, queue_id)
@@ -67,6 +67,7 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
     cache.run_slot_watches = {number for (number,) in db.run("all_slot_watches")}
     cache.waiting_cleanups = {flow for (flow,) in db.run("flows_with_nested_slots")}
     cache.group_counts = dict(db.run("all_group_counts"))
+    # Pinned jobs have finished, but are exempt from retention because a parent still needs them.
     pinned_counters = {schema.pinned_counter(state) for state in TERMINAL}
     cache.pinned = sum(jobs for key, jobs in cache.counts.items() if counter_of(key) in pinned_counters)
     retention_timers.restore(cache, db)
@@ -80,7 +81,7 @@ def _restore_attempt(cache: Cache, row: Row) -> protocol.HeldLease:
         name, attempt, flags, pending, key, stalled, scheduler, group_id,
     ) = row  # fmt: skip
     if stalled:
-        cache.suspects.add(number)
+        cache.suspects.add(number)  # A job that has stalled before is suspected of crashing its workers.
     queue = cache.queues[cache.queue_names[queue_id]]
     worker_id = worker_id or ""
     started_at = started_at or 0
@@ -91,7 +92,7 @@ def _restore_attempt(cache: Cache, row: Row) -> protocol.HeldLease:
             number, created_ms, queue, name, attempt, worker_id, started_at, flags, key or "", group_id or ""
         )  # fmt: skip
     if flags & schema.TIMED_OUT:
-        # The attempt has already timed out, so give it the shortest timeout instead of its whole timeout again.
+        # The engine gives each restored attempt its whole timeout again. This one has already timed out, so make it 1 ms.
         timeout_at = started_at + 1
     return protocol.HeldLease(
         number, created_ms, token, queue.name, worker_id, claim_id or "", lease_ms, timeout_at or 0, started_at,

@@ -53,6 +53,7 @@ class SlotLines:
         waited_ms = self._now_ms - oldest.wait.since_at_ms
         if runs.waiting >= _LONG_LINE or waited_ms >= _LONG_WAIT_MS:
             # The broker stops counting at 1,000 unfinished runs, including those that hold slots, so more may wait.
+            # It reports the unfinished runs that follow the template's edits, and those on its older revisions.
             unfinished = runs.unpinned + runs.outdated
             is_count_capped = unfinished >= _MAX_COUNTED or runs.waiting >= _MAX_COUNTED
             bound = "at least " if is_count_capped else ""

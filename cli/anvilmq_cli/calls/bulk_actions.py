@@ -76,6 +76,7 @@ class Report:
             self._cli.terminal.error(f"error: skipped a job: {message} ({reason})")
         for warning in pages.result.warnings:
             self._cli.terminal.error(f"warning: {warning}")
+        # Warn about each job that was not retried because its handler ran steps, such as a rollback, after the failure.
         self.name_compensated(pages.result.compensated)
 
     def name_compensated(self, job_ids: Iterable[str]) -> None:

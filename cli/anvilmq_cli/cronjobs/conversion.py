@@ -284,12 +284,13 @@ class Conversion:
 
 
 def common_differences(conversions: list[Conversion]) -> dict[str, str]:
-    """Return the differences to report once for all of these CronJobs, by field."""
+    """Return, by field, how any scheduler behaves differently from a CronJob, to report once for the whole import."""
     if not conversions:
         return {}
     differences = dict(_COMMON_DIFFERENCES)
     policies = {conversion.scheduler["spec"]["concurrencyPolicy"] for conversion in conversions}
     if "Allow" not in policies:
+        # The note about this field describes only the Allow policy.
         del differences["spec.concurrencyPolicy"]
     return differences
 

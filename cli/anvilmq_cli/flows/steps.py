@@ -113,6 +113,7 @@ async def approve(
     # The broker treats an empty value as `true`.
     value = b"" if data is None else values.json_text("--data", data, cli.terminal)
     if if_started_at is not None:
+        # Only DecideApproval can check the start time. Otherwise a signal is sent, which older brokers also support.
         return await _decide(cli, flow_id, step, if_started_at, DecideApprovalRequest(approve_json=value.decode()))
     async with cli.admin() as admin:
         root = (await step_lookup.fetch(admin, flow_id)).root
@@ -146,6 +147,7 @@ async def reject(
     from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
 
     if if_started_at is not None:
+        # Only DecideApproval can check the start time. Otherwise the job is cancelled, which older brokers also support.
         return await _decide(cli, flow_id, step, if_started_at, DecideApprovalRequest(reject_reason=reason))
     async with cli.admin() as admin:
         root = (await step_lookup.fetch(admin, flow_id)).root

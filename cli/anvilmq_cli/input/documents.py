@@ -50,6 +50,7 @@ def read(paths: Iterable[str], terminal: Terminal, convert: Callable[[Any], T]) 
             raise UsageError("", f"{source} contains no definitions")
         has_manifests = any(_kind(document) for document in documents)
         if has_manifests:
+            # Manifests may also be applied with kubectl, which reads an unquoted y or n as a boolean.
             warn_of_booleans(yaml_loader.lines_with_booleans(data), source, terminal)
         for position, document in enumerate(documents, start=1):
             name = _name(document)
@@ -75,7 +76,10 @@ def warn_of_booleans(lines: list[int], source: str, terminal: Terminal) -> None:
 
 
 def parse(data: bytes, source: str, duplicates: list[str] | None = None) -> list[Any]:
-    """Return the documents in a file, with lists expanded and empty documents omitted. Raises UsageError if invalid."""
+    """Return the documents in a file, with lists expanded and empty documents omitted. Raises UsageError if invalid.
+
+    If `duplicates` is given, a repeated YAML key below the top level adds a warning to that list instead of raising.
+    """
     try:
         return parsing.parse(data, source, duplicates)
     except ManifestError as error:

@@ -16,6 +16,7 @@ def read(flag: str, path: str, terminal: Terminal) -> bytes:
             return parsing.read_file(Path(path))
         return parsing.check_size(terminal.stdin.buffer.read(parsing.MAX_BYTES + 1), "stdin")
     except OSError as error:
+        # Only stdin can raise this, because `read_file` converts its own errors to ManifestError.
         raise UsageError(flag, f"stdin cannot be read: {error.strerror}") from error
     except ManifestError as error:
         raise UsageError(flag, str(error)) from error

@@ -76,9 +76,9 @@ def cancel(reason: str, *, force: bool = False) -> Action:
         response = await admin.cancel_job(CancelJobRequest(job_id=job_id, reason=reason, force=force))
         if response.signalled:
             return "signalled", 1  # The job is running, and its worker has been asked to stop.
-        # Older brokers do not set `ended_before`, so also check the state.
-        ended = response.ended_before or response.state != types.JOB_STATE_CANCELLED
-        return "ended" if ended else "cancelled", 1
+        # Older brokers do not set `ended_before`, but any other state also shows that the job had already finished.
+        was_already_finished = response.ended_before or response.state != types.JOB_STATE_CANCELLED
+        return "ended" if was_already_finished else "cancelled", 1
 
     outcomes = {
         "cancelled": "cancelled",
@@ -96,7 +96,7 @@ def retry(
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
         """Retry one job and pass on its warnings, and return its outcome and the number of jobs affected."""
         request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
-        # Refuse a retry that needs files from a deleted workspace. `retry_from` words the remedy in that error.
+        # Raise if the retry needs files from a deleted workspace. The error's advice ends with `retry_from` and a step.
         await lost_files.check(admin, request, retry_from="use `anvilmq flow retry --from` with the step")
         response = await admin.retry_job(request)
         if response.pinned_templates:
@@ -113,7 +113,11 @@ def retry(
 
 
 def redrive(failed_in: str, *, skip_compensated: bool, warn: Callable[[str], None]) -> Action:
-    """Return the action that runs failed jobs again by way of their follow-up jobs in a dead-letter queue."""
+    """Return the action that runs failed jobs again from a dead-letter queue.
+
+    It applies to dead letters, which are the jobs that the broker adds to that queue when other jobs fail. If `failed_in`
+    is set, a filter matches only the letters of jobs that failed in that queue.
+    """
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
         """Redrive one dead letter and pass on its warnings, and return its outcome and the number of jobs affected."""
@@ -125,13 +129,14 @@ def redrive(failed_in: str, *, skip_compensated: bool, warn: Callable[[str], Non
         return "redriven", 1
 
     async def failed_job(admin: Admin, job_id: str) -> str:
+        """Return the ID of the failed job that a dead letter reports, or "" if the job is not a dead letter."""
         letter = (await admin.get_job(GetJobRequest(job_id=job_id, view=types.JOB_VIEW_FULL))).job
         return letter.headers.get("anvilmq-failed-id", "")
 
     outcomes = {"redriven": "sent back", SKIPPED: "skipped"}
-    states = (types.JOB_STATE_WAITING, types.JOB_STATE_DELAYED, types.JOB_STATE_FAILED)
+    letter_states = (types.JOB_STATE_WAITING, types.JOB_STATE_DELAYED, types.JOB_STATE_FAILED)
     request = partial(RedriveJobsRequest, failed_in=failed_in, skip_compensated=skip_compensated)
-    return Action("redrive", outcomes, states, act, request, resumed_job=failed_job)
+    return Action("redrive", outcomes, letter_states, act, request, resumed_job=failed_job)
 
 
 def promote(*, include_sleeping: bool) -> Action:
@@ -142,8 +147,9 @@ def promote(*, include_sleeping: bool) -> Action:
         if not include_sleeping:
             wait = (await admin.get_job(GetJobRequest(job_id=job_id))).job.wait
             kinds = {checkpoint.kind for checkpoint in wait.checkpoints}
-            # A durable handler's backoff after a failed step can always be cut short, unlike its other waits.
-            if kinds - {types.CHECKPOINT_KIND_STEP_FAILURE}:
+            # A durable handler's backoff after a failed step may be cut short. Its other waits need the flag.
+            other_waits = kinds - {types.CHECKPOINT_KIND_STEP_FAILURE}
+            if other_waits:
                 raise errors.JobStateConflict("its handler is waiting; add --include-sleeping to end a sleep")
         await admin.promote_job(PromoteJobRequest(job_id=job_id))
         return "promoted", 1

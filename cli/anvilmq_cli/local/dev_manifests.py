@@ -52,12 +52,17 @@ class DevManifests:
     """The checked input of `anvilmq dev -f`. Creating it raises UsageError."""
 
     def __init__(self, cli: Cli, paths: list[str], flags: LocalFlags, *, has_app: bool, fires_schedules: bool) -> None:
+        """Read the manifests and plan how to run all of their steps. Call this before the broker starts.
+
+        `has_app` is whether --app runs the user's own worker, and `fires_schedules` is whether --schedules is set.
+        """
         self._cli = cli
         self._fires_schedules = fires_schedules
         with plans.as_usage_error():
             bundle = plans.read(paths, cli.terminal)
-            self._plan = plans.build(bundle, steps.everything(bundle), flags)
-        # Worker steps have no pod or request in the manifests, so the user's own worker normally runs them.
+            all_steps = steps.everything(bundle)
+            self._plan = plans.build(bundle, all_steps, flags)
+        # Worker steps have no pod or HTTP request, so the user's own worker runs them unless --stub fakes their results.
         self._stubbed_worker_steps = [step for step in self._plan.worker_steps if self._plan.stubs.covers(step)]
         if has_app and self._stubbed_worker_steps:
             path = self._stubbed_worker_steps[0].path
@@ -77,14 +82,17 @@ class DevManifests:
         plan = self._plan
         state_path = directory / _STATE_FILE
         state = _load(state_path)
+        # With a store ID, the runs' workspace volumes are kept for the next start.
         store_id = state.store_id if is_persistent else None
         async with contextlib.AsyncExitStack() as stack:
             admin = await stack.enter_async_context(open_admin(Connection(url=address)))
+            # The node runs pods on the local container engine. It is None if no pod needs to run.
             node = await stack.enter_async_context(session.open_node(cli, plan, admin, store_id))
             with plans.as_usage_error():
                 await self._apply(admin, state, state_path)
             app = await stack.enter_async_context(Anvil(address))
             runner = Runner(app, plan.bundle, plan.stubs, cli.clock, StepPrinter(cli.terminal, plan), node)
+            # The runner is a worker that takes the jobs of pods, HTTP requests and stubbed steps.
             handlers = routing.runner_jobs(plan.handlers, self._stubbed_worker_steps, app=None)
             await stack.enter_async_context(session.serving(app, runner, handlers))
             if node is not None:
@@ -97,6 +105,8 @@ class DevManifests:
         """Store the manifests' definitions in the broker, and start the FlowRuns that have not been started before.
 
         `state` records what earlier starts applied, so that schedulers that have left the manifests are deleted.
+        The others are suspended unless --schedules is set. A stored scheduler may have fired as soon as the broker
+        started, so those runs are cancelled if it is deleted or suspended.
         """
         bundle = self._plan.bundle
         await applying.apply_definitions(admin, bundle)

@@ -25,6 +25,7 @@ Rows = list[tuple[object, ...]]
 def export(cache: Cache, db: Database) -> dict[str, Rows]:
     """Return the rows of every table."""
     numbers = [number for (number,) in db.run("export_jobs")]
+    # The latest response to each producer. Newer ones in `cache.unfolded` have not been written to this table yet.
     responses = {producer_id: Response(*rest) for producer_id, *rest in db.run("export_producers")}
     return {
         "jobs": _jobs(cache, db, numbers),
@@ -74,6 +75,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
 
 
 def _jobs(cache: Cache, db: Database, numbers: list[int]) -> Rows:
+    """Return the exported row of each job, with its payload and result, in the order of `numbers`."""
     jobs = [job_rows.to_job(row, cache.queue_names.__getitem__) for row in db.run_each("get_jobs", numbers)]
     jobs_by_number = {job.number: job for job in jobs}
     bodies = records.bodies_of(db, numbers)
@@ -81,6 +83,7 @@ def _jobs(cache: Cache, db: Database, numbers: list[int]) -> Rows:
 
 
 def _attempt(number: int, *rest: Any) -> tuple[object, ...]:
+    """Return the exported row of an attempt: its job's number, its decoded record, its lease token and its settlement."""
     *row, token, settle_outcome, settled_state = rest
     return number, *msgspec.structs.astuple(job_rows.to_attempt(row)), token, settle_outcome, settled_state
 

@@ -65,7 +65,8 @@ def held_child(cache: Cache, db: Database, job: Job) -> Job | None:
 def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound | Rejection:
     """Return a job with its descendants, starting from its flow's root if the query asks for that.
 
-    `node_only` and `subtree_only` are cheaper forms, which omit the counts of the whole flow.
+    The result also counts the whole flow's jobs by state. Two cheaper forms omit those counts: `node_only` reads just
+    the one job, and `subtree_only` reads just the job and its descendants.
     """
     job = records.find_job(cache, db, query.ref)
     if job is None:
@@ -74,7 +75,7 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
         return rejections.flow_not_found(query.ref)
     root = records.find_job(cache, db, job.flow) if query.from_root else None
     top = root or job  # There is no root unless the query asks for it and retention has kept it.
-    # These values fill the last fields of FlowFound, which are the same as those of RunSource.
+    # The source is the run's template, parameters and time. Its fields are the optional last fields of FlowFound.
     source = astuple(_run_source(cache, db, job.flow, job.queue, query.allowed)) if query.include_source else ()
     if query.node_only:
         (record,) = records.summaries(cache, db, [top.number])
@@ -90,7 +91,7 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
     tree = flow.build_tree(query, top.number, children, partial(records.summaries, cache, db), steps)
     if steps:
         tree = graph_queries.with_items(db, tree)
-    if cache.run_slot_watches:
+    if cache.run_slot_watches:  # If this is empty, no run is waiting for a concurrency slot.
         tree = graph_queries.with_slot_waits(cache, db, tree, query.allowed)
     tree = step_details.add_to(db, tree, now_ms)
     counts = _progress(db, [job.flow], now_ms)[job.flow].counts
@@ -102,7 +103,7 @@ def _subtree(cache: Cache, db: Database, query: GetFlow, top: int) -> FlowTree:
     children: dict[int, list[tuple[int, str]]] = {}
     numbers = [top]
     level = [top]
-    # The children of the last level are read too, because they decide whether it is truncated.
+    # `depth` counts the top job, so the last round reads one level too many. That shows which nodes have hidden children.
     for _ in range(query.depth):
         for child, parent, queue_id in sorted(db.run_each("subtree_edges", level)):
             children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))

@@ -59,7 +59,8 @@ def explain_slot(cache: Cache, db: Database, job: Job, allowed: list[str] | None
 
     The waiter is the node itself or a graph around it.
     """
-    around = db.run("slots_around", job.number) if cache.run_slot_watches else []
+    may_have_waiters = bool(cache.run_slot_watches)
+    around = db.run("slots_around", job.number) if may_have_waiters else []
     waiting = [graph for graph, _, held in around if not held]
     # The outermost waiter has the lowest number. No job has the number 0, so that finds nothing.
     outermost = min(waiting, default=0)
@@ -68,6 +69,7 @@ def explain_slot(cache: Cache, db: Database, job: Job, allowed: list[str] | None
 
 def with_slot_waits(cache: Cache, db: Database, tree: FlowTree, allowed: list[str] | None) -> FlowTree:
     """Return the tree with `wait` filled in for each graph that is waiting for a concurrency slot."""
+    # Every graph that waits for a slot is in `run_slot_watches`, so the other nodes need no query.
     watched = [node.job.number for node in step_details.walk(tree) if node.job.number in cache.run_slot_watches]
     waits = _slot_waits(cache, db, watched, allowed)
 
@@ -82,6 +84,7 @@ def roots_with_slot_waits(
     cache: Cache, db: Database, roots: list[JobRecord], allowed: list[str] | None
 ) -> list[JobRecord]:
     """Return the roots of flows, with `wait` filled in for each one that is waiting for a concurrency slot."""
+    # Every run that waits for a slot is in `run_slot_watches`, so the others need no query.
     watched = [root.number for root in roots if root.number in cache.run_slot_watches]
     waits = _slot_waits(cache, db, watched, allowed)
     return [replace(root, wait=waits[root.number]) if root.number in waits else root for root in roots]

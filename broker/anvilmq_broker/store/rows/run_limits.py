@@ -67,7 +67,10 @@ class RunCounts(NamedTuple):
 
 
 def render(db: Database, spec: TemplateSpec, runs: Sequence[int]) -> dict[int, RunLimit | Rejection]:
-    """Return the concurrency limit that each run would get from this spec, by job number. The spec must have one."""
+    """Return the concurrency limit that each run would get from this spec, by job number. The spec must have one.
+
+    The limit's key can refer to a run's parameters and time. A run for which it cannot be rendered gets a rejection.
+    """
     limit = spec.concurrency
     assert limit is not None
     if not runs or not list(substitution.names(limit.key)):
@@ -79,11 +82,11 @@ def render(db: Database, spec: TemplateSpec, runs: Sequence[int]) -> dict[int, R
     limits = {}
     for row in db.run_each("run_inputs", runs):
         number, created_ms, at_ms, zone, scheduler, parameters, defaults, payload = row
-        call = graph.step_of(definitions[number]).template
-        if call is not None:
-            # This is a nested run, which keeps its parameters in its payload.
+        nested_call = graph.step_of(definitions[number]).template
+        if nested_call is not None:
+            # A run that is nested in another flow keeps its parameters in its payload.
             given = _decode_object(payload or b"{}")
-            zone = call.zone
+            zone = nested_call.zone
         else:
             given = _decode_object(defaults or "{}") | _decode_object(parameters or "{}")
         if zone is None:
@@ -130,6 +133,7 @@ def _unfinished_runs(db: Database, name: str) -> list[int]:
         if root_template == name:
             runs.append(number)
         else:
+            # This graph only uses the template in a step, so its flow is searched for nested runs below.
             outer_flows.add(flow)
     if outer_flows:
         nested = db.run_each("nested_template_runs", sorted(outer_flows), name, _MAX_SEARCHED_JOBS)

@@ -24,6 +24,7 @@ def record(db: Database, finished: list[Job]) -> None:
     # By scheduler number: the last state, its message, the time of the last success, and the failures since then.
     results: dict[int, tuple[int, str, int, int]] = {}
     for job in finished:
+        # The level is 0 for a single job, 1 for the root of a flow, and higher for the jobs inside a flow.
         if job.origin is None or job.level > 1:
             continue
         is_replaced = job.finish_reason == FinishReason.REPLACED
@@ -51,7 +52,8 @@ def _count_failures(db: Database, finished: list[Job]) -> None:
     by_number: defaultdict[int, list[Job]] = defaultdict(list)
     backfills_by_name: defaultdict[str, list[Job]] = defaultdict(list)
     for job in finished:
-        if job.origin is None or job.level > 1 or job.state is not State.FAILED:
+        is_inside_flow = job.level > 1  # Only a single job or a flow's root counts as a run.
+        if job.origin is None or is_inside_flow or job.state is not State.FAILED:
             continue
         if job.origin.number == NO_SCHEDULER:
             # A backfill run has only its scheduler's name, and not its number.
@@ -77,24 +79,28 @@ def _failed_runs(count: int | None, job_id: str, failed_ms: int) -> FailedRuns |
 
 
 def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
-    """Return the health of the named schedulers that exist."""
+    """Return the health of the named schedulers that exist.
+
+    This has their recorded results, and the queues in which their last runs have due jobs that no worker has started.
+    """
     if not names:
         return {}
     rows = [(name,) for name in names]
     waiting: defaultdict[str, set[str]] = defaultdict(set)
     for name, queue in db.run_rows("last_run_waiting_queues", rows, now_ms, _MAX_NODES):
         waiting[name].add(queue)
+    # Loop items and other children of steps are created later, so the first query does not find them.
     for name, queue in db.run_rows("last_run_waiting_items", rows, now_ms):
         if queue is not None:
             waiting[name].add(queue)
     health = {}
     for row in db.run_rows("get_scheduler_results", rows):
-        name, result, message, success_ms, failures, overdue_ms, *counters = row
+        name, result, message, success_ms, consecutive_failures, overdue_ms, *counters = row
         health[name] = RunHealth(
             result,
             message,
             success_ms,
-            failures,
+            consecutive_failures,
             tuple(sorted(waiting[name])),
             overdue_at_ms=overdue_ms,
             overdue=0 < overdue_ms <= now_ms,

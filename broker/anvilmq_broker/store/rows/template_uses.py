@@ -60,11 +60,13 @@ def pinned_spec_hashes(db: Database, step: int) -> dict[str, str]:
 
 def record(db: Database, stored: template.Template) -> TemplateRecord:
     """Return the record that describes a stored template, with counts of its unfinished runs. This writes nothing."""
-    # The runs are counted by the revision that they are pinned to. The empty revision has those that are not pinned.
+    # Runs are counted by the revision that they are pinned to. The key "" is always present, and counts unpinned runs.
     counts = dict[str, int](db.run("count_template_uses", stored.name, _MAX_COUNTED))
     old = {revision: count for revision, count in counts.items() if revision not in ("", stored.revision)}
+    # Count the runs that wait for a slot, and the `uncounted` ones, which are outside the current concurrency limit.
     limited = run_limits.count_runs(db, stored) if stored.spec.concurrency else run_limits.RunCounts()
-    old_spec_hashes = sorted(set(map(_spec_hash, old)) - {""})  # A template without an owner has no spec hash.
+    # Only a template that a Kubernetes resource manages has a spec hash. For any other, it is "".
+    old_spec_hashes = sorted(set(map(_spec_hash, old)) - {""})
     runs = TemplateRuns(
         unpinned=counts[""],
         outdated=sum(old.values()),

@@ -42,7 +42,7 @@ def retry_job(tx: Transaction, command: RetryJob) -> Applied:
     # Advance the graphs now, so that the response shows whether a retried step was released or is still held.
     effects += progress.advance(tx)
     retried = tx.load(command.ref)
-    # The job is gone if it was the root of a nested tree, because a restart replaces that with a new job.
+    # Restarting the root of a nested tree replaces it with a new job. The old ID is reported as waiting for children.
     state = retried.state if retried else State.WAITING_CHILDREN
     return Applied(RetriedJob(state, later_steps, plan.pinned_templates, plan.slots.warnings), effects)
 
@@ -108,19 +108,24 @@ def _summarize(tx: Transaction, plan: Plan) -> RetriedFlow:
 
 
 def _other_failed_steps(plan: Plan) -> list[Job]:
-    """Return the failed or cancelled steps that the plan runs again, leaving out those that never started."""
+    """Return the graph steps that started, then failed or were cancelled, and that the plan does not mark as done."""
     done = {step.number for step in plan.done}
     steps = []
     for reset in plan.chosen:
         for job in (*reset.jobs, *reset.removed):
-            is_unsuccessful = job.state > State.COMPLETED and job.finish_reason not in step_rules.SKIPPED
-            if job.graph_flags and job.starts and is_unsuccessful and job.number not in done:
+            is_failed_or_cancelled = job.state > State.COMPLETED
+            is_unsuccessful = is_failed_or_cancelled and job.finish_reason not in step_rules.SKIPPED
+            is_started_step = job.graph_flags and job.starts
+            if is_started_step and is_unsuccessful and job.number not in done:
                 steps.append(job)
     return sorted(steps, key=lambda job: job.number)
 
 
 def apply(tx: Transaction, plan: Plan, **options: bool) -> list[Effect]:
-    """Carry out a checked plan and return its effects. `options` are passed to `lifecycle.retry`."""
+    """Carry out a checked plan and return its effects. `options`, such as `reset_attempts`, go to `lifecycle.retry`.
+
+    This stores the runs' new concurrency limits, requeues the jobs of each reset, and takes the slots that cannot wait.
+    """
     effects: list[Effect] = []
     retry_slots.renew(tx, plan.slots.renewals)
     for index, reset in enumerate(plan.resets):
@@ -130,7 +135,7 @@ def apply(tx: Transaction, plan: Plan, **options: bool) -> list[Effect]:
             # Reload the jobs, because an earlier reset or a deletion of their children may have changed them.
             jobs = tx.load_many([job.number for job in jobs])
         if len(jobs) == 1 and jobs[0].on_hold:
-            # A held durable job has not finished, so it is restarted instead of retried.
+            # A durable job on hold is always alone in its reset. It has not finished, so it is restarted instead.
             effects += holds.restart(tx, jobs[0])
         else:
             effects += _requeue(tx, jobs, reset, plan, options)
@@ -143,59 +148,86 @@ def apply(tx: Transaction, plan: Plan, **options: bool) -> list[Effect]:
 def _discard_progress(tx: Transaction, reset: Reset) -> list[Effect]:
     """Delete the children, steps and checkpoints of the restarted jobs, and return the effects.
 
-    Graphs that continue instead of restarting switch to their current templates. Approvals are asked again.
+    Jobless nodes, such as approvals, are those that no worker runs. They lose their signals and decisions even if they
+    are not restarted, so an approval is asked for again.
     """
     effects = removals.delete_all(tx, reset.removed)
-    if reset.graphs:
-        template_uses.end(tx.db, sorted({*reset.templates, *reset.restarted}))
-    for number, template in reset.templates.items():
-        if template is not None:
-            template_uses.begin(tx.db, number, template)
-        elif steps := reset.nesting_steps.get(number):
-            template_uses.begin_without_template(tx.db, number, graph_rows.definitions(tx.db, steps).values())
+    _switch_to_current_templates(tx, reset)
     restarted = [job for job in reset.jobs if job.number in reset.restarted]
-    if owners := [job.number for job in restarted if job.graph_flags & OWNER]:
-        tx.db.run_each("delete_graph_steps", owners)
+    # The OWNER flag marks a graph that decides when its own steps start, such as a nested run.
+    if restarted_graphs := [job.number for job in restarted if job.graph_flags & OWNER]:
+        tx.db.run_each("delete_graph_steps", restarted_graphs)
         if tx.has_run_slots:
-            slots.release(tx, owners)
+            slots.release(tx, restarted_graphs)
     for job in reset.jobs:
         if job.durable and (job.is_jobless or job.number in reset.restarted):
-            # The checkpoints of a jobless node are the signals that it received, so any retry discards them.
+            # A jobless node stores its signals as checkpoints.
             tx.db.run("delete_checkpoints", job.number)
     if jobless := [job.number for job in reset.jobs if job.is_jobless]:
         tx.db.run_each("clear_decisions", jobless)
     return effects
 
 
+def _switch_to_current_templates(tx: Transaction, reset: Reset) -> None:
+    """Replace the records of which templates a reset's graphs use, so that they continue with the current revisions.
+
+    A restarted graph only loses its records here, because it starts from scratch.
+    """
+    if reset.graphs:
+        template_uses.end(tx.db, sorted({*reset.templates, *reset.restarted}))
+    for number, template in reset.templates.items():
+        if template is not None:
+            template_uses.begin(tx.db, number, template)
+        elif steps := reset.nesting_steps.get(number):
+            # This graph has no template itself, but these steps of it may run one.
+            template_uses.begin_without_template(tx.db, number, graph_rows.definitions(tx.db, steps).values())
+
+
 def _requeue(tx: Transaction, jobs: Sequence[Job], reset: Reset, plan: Plan, options: dict[str, bool]) -> list[Effect]:
-    """Retry the jobs of one reset, and return the effects.
+    """Return the finished jobs of one reset to an unfinished state, and return the effects.
 
     A parent waits again for its retried and unfinished children. A node of a graph waits for its graph to release it.
     """
     if not jobs:
         return []
-    called = failures.reset(tx, jobs)  # Discards saved failures, and returns the jobs that these handlers called.
-    pins.unpin(tx, sorted(job.number for job in jobs))
+    # Discard the failures that durable handlers have saved. This also returns the child jobs that they called.
+    called = failures.reset(tx, jobs)
+    pins.unpin(tx, sorted(job.number for job in jobs))  # A pin exempts a finished job from retention.
     changes = saving.ChangeBuffer(tx, jobs)
-    pending = Counter[int]()
-    if nodes := {job.number for job in jobs if job.flow is not None}:
-        for parent, child, policy, state in tx.db.run_each("child_edges", sorted(nodes), subtrees.NO_LIMIT):
-            # A called child does not hold its caller back. The handler runs again, and waits inside its call instead.
-            if child not in called and (child in nodes or flow.waits_for(State(state), policy)):
-                pending[parent] += 1
-                changes.held[parent, child] = True
+    pending = _wait_for_children(tx, jobs, called, changes)
     for job in jobs:
-        restart = reset.restarted.get(job.number)
+        restart = reset.restarted.get(job.number)  # None if the job keeps its progress.
         if job.graph_flags:
-            gated = retry_slots.with_gate(job, plan.slots.renewals)
-            change = step_rules.hold_again(gated, pending[job.number], tx.context, restart, **options)
-            tx.staged.graph_nodes.add(job.number)
+            # If the retry gives this run a new concurrency limit, its steps must wait until it has a slot.
+            node = retry_slots.with_gate(job, plan.slots.renewals)
+            change = step_rules.hold_again(node, pending[job.number], tx.context, restart, **options)
+            tx.staged.graph_nodes.add(job.number)  # Its graph will check whether it can proceed.
         else:
+            # A job that starts from scratch has no earlier work to compensate for.
             fresh = job if restart is None else replace(job, compensates=False, compensating=False)
             change = lifecycle.retry(fresh, pending[job.number], tx.context, **options)
         changes.apply(replace(change, before=job))
     effects = changes.write()
     tx.db.run_each("drop_results", [job.number for job in jobs])
+    # The jobs take back their idempotency keys and deduplication IDs.
     receipts.restore_receipts(tx, jobs)
     reservations.restore(tx, jobs)
     return effects + administered("retry", jobs)
+
+
+def _wait_for_children(
+    tx: Transaction, jobs: Sequence[Job], called: set[int], changes: saving.ChangeBuffer
+) -> Counter[int]:
+    """Record in `changes` the children that each retried job must wait for, and return their count by parent.
+
+    A parent does not wait for the children in `called`, because its handler runs again and awaits those calls itself.
+    """
+    pending = Counter[int]()
+    if retried := {job.number for job in jobs if job.flow is not None}:
+        for parent, child, failure_policy, state in tx.db.run_each("child_edges", sorted(retried), subtrees.NO_LIMIT):
+            if child in called:
+                continue
+            if child in retried or flow.waits_for(State(state), failure_policy):
+                pending[parent] += 1
+                changes.held[parent, child] = True
+    return pending

@@ -1,6 +1,10 @@
 """Decides what a retry does, without changing anything (rules 1.5, 9.9 and 10.6).
 
-Each route only chooses its jobs. `build` then adds the calls that made them fail, and applies every check to the whole.
+Each kind of request chooses its jobs and describes them in `Reset`s. `build` then adds the failed calls, which are
+child jobs that a durable handler started and awaited, and checks the whole plan.
+
+A job has `graph_flags` only if it is a node of a graph (a DAG of steps). `allowed` lists the queue patterns that the
+request may access, or is None for all queues.
 """
 
 from __future__ import annotations
@@ -55,19 +59,24 @@ class Plan(NamedTuple):
     @property
     def pinned_templates(self) -> tuple[str, ...]:
         """The sorted names of the templates whose current revisions the retried runs become pinned to."""
+        # A graph's entry is None if it has no template of its own to switch to.
         templates = (template for reset in self.resets for template in reset.templates.values())
         return tuple(sorted({template.name for template in templates if template and template.spec.pins_runs}))
 
 
 def for_job(tx: Transaction, command: RetryJob) -> Plan | Rejection:
-    """Plan the retry of a finished job or step, or the restart of a held durable job."""
+    """Plan the retry of a finished job or step, or the restart of a durable job that is on hold.
+
+    A job is on hold, and so unfinished, while its handler's code does not fit its checkpoints (rule 10.11).
+    """
     job = tx.load(command.ref)
     if job is None:
         return rejections.job_not_found(command.ref)
-    is_held_and_idle = job.on_hold and job.token is None
-    # `if_state` is 0 or a finished state, so a request that sets it cannot match a held job.
+    is_running = job.token is not None
+    is_held_and_idle = job.on_hold and not is_running
+    # `if_state` is the finished state that the job must be in, or 0 for any. A held job never meets that condition.
     if is_held_and_idle and command.restart and not command.if_state:
-        # The job still has its keys and its run's slot, so it skips the checks in `build`.
+        # An unfinished job still has its unique keys and its run's slot, so the checks in `build` are not needed.
         restart = _restart(tx, job, command.allowed)
         return restart if isinstance(restart, Rejection) else Plan([restart])
     if not job.terminal:
@@ -83,6 +92,7 @@ def for_job(tx: Transaction, command: RetryJob) -> Plan | Rejection:
         reset = Reset([job])
     plan = build(tx, [reset], command.allowed)
     if isinstance(plan, Plan) and not plan.retried_count:
+        # Retrying a graph's root means retrying its failed steps, and this graph has none.
         return rejections.job_state(job, "flows in which a step failed; retry one of its steps instead")
     return plan
 
@@ -92,47 +102,52 @@ def _restart(tx: Transaction, job: Job, allowed: list[str] | None) -> Reset | Re
     removed = calls.called_jobs(tx, job) if job.durable else []
     if (rejection := removals.check(removed, allowed, force=False)) is not None:
         return rejection
-    return Reset([job], restarted={job.number: Gate()}, removed=removed)
+    no_start_options = Gate()  # No delay, expiry or LIFO.
+    return Reset([job], restarted={job.number: no_start_options}, removed=removed)
 
 
 def for_flow(tx: Transaction, command: RetryFlow) -> Plan | Rejection:
-    """Plan the retry of a flow's failed and cancelled nodes."""
+    """Plan the retry of a flow's failed and cancelled nodes. A flow is either a graph or a tree of jobs."""
     nodes = flows.nodes_of(tx, command.flow)
     if not nodes:
         return rejections.flow_not_found(command.flow)
     if (rejection := queue_scope.check(nodes, command.allowed)) is not None:
         return rejection
-    root = nodes[0]
-    # The first node is the root, unless retention has deleted that. If it is a graph that a handler called, the request
-    # is for the deleted caller's tree, and not for that graph.
-    if not root.graph_flags or root.called:
+    first = nodes[0]  # This is the root, unless retention has deleted the root.
+    # If a handler called the first node, the flow counts as that deleted caller's tree, even if the node is a graph.
+    is_tree = not first.graph_flags or first.called
+    if is_tree:
         if command.done is not None:
             return done_steps.rejection_for(command.done.names[0], "the flow is not a graph; retry it instead")
         return _for_tree(tx, nodes, command)
-    if root.level > 1:
-        # The graph's real root has been deleted.
-        return rejections.graph_incomplete(root)
+    is_root_deleted = first.level > 1  # A root has level 1.
+    if is_root_deleted:
+        return rejections.graph_incomplete(first)
     if command.done is not None:
         return _for_done_steps(tx, nodes, command, command.done)
-    return build(tx, [StoredGraph(tx, command.flow, nodes).plan([root], command.allowed)], command.allowed)
+    return build(tx, [StoredGraph(tx, command.flow, nodes).plan([first], command.allowed)], command.allowed)
 
 
 def _for_tree(tx: Transaction, nodes: list[Job], command: RetryFlow) -> Plan | Rejection:
-    """Plan the retry of a flow that is a tree of jobs. Its handlers may have called other jobs and graphs."""
+    """Plan the retry of the failed and cancelled jobs of a flow that is a tree, children first.
+
+    Its durable handlers may have called other jobs and graphs. A call is not retried if its caller caught the failure.
+    """
     failed = [job for job in reversed(nodes) if job.state in (State.FAILED, State.CANCELLED)]
     if not any(job.durable or job.graph_flags for job in nodes):
         return build(tx, [Reset(failed, is_plain_tree=True)], command.allowed)
     failed = failures.without_handled_calls(tx, failed, nodes)
-    # A graph that a handler called has its own rules for which of its jobs to retry.
+    # Leave out the jobs inside called graphs, because `StoredGraph.plan` chooses which of those to retry.
     inside_graphs: set[int] = set()
     for job in nodes:
         if job.called and job.graph_flags and job.number not in inside_graphs:
             inside_graphs.update(node.number for node in subtrees.descendants(tx, job))
     outside = [job for job in failed if job.number not in inside_graphs]
     resets: list[Reset | Rejection] = []
-    if graphs := [job for job in outside if job.called and job.graph_flags]:
-        resets.append(StoredGraph(tx, command.flow, nodes).plan(graphs, command.allowed))
-    resets.append(Reset([job for job in outside if not job.graph_flags]))
+    if called_graphs := [job for job in outside if job.called and job.graph_flags]:
+        resets.append(StoredGraph(tx, command.flow, nodes).plan(called_graphs, command.allowed))
+    ordinary_jobs = [job for job in outside if not job.graph_flags]
+    resets.append(Reset(ordinary_jobs))
     return build(tx, resets, command.allowed)
 
 
@@ -146,7 +161,8 @@ def _for_done_steps(tx: Transaction, nodes: list[Job], command: RetryFlow, done:
         return steps
     if not steps.to_mark:
         return Plan(already_done=steps.already_done)
-    reset = StoredGraph(tx, command.flow, nodes).plan_with_done(nodes[0], steps.to_mark, command.allowed)
+    root = nodes[0]
+    reset = StoredGraph(tx, command.flow, nodes).plan_with_done(root, steps.to_mark, command.allowed)
     plan = build(tx, [reset], command.allowed, list(steps.to_mark.values()))
     if isinstance(plan, Rejection):
         return plan
@@ -180,28 +196,34 @@ def build(
 
 
 def _without_handled_calls(tx: Transaction, reset: Reset) -> Reset:
-    """Remove from a graph's reset the called jobs whose failures were caught by the handlers that called them."""
+    """Remove from a graph's reset the called jobs whose failures were caught by the handlers that called them.
+
+    Those handlers have moved on, so the calls must not run again. A reset that involves no graph is returned unchanged.
+    """
     if not reset.graphs:
         return reset
-    return reset._replace(jobs=failures.without_handled_calls(tx, reset.jobs, reset.jobs))
+    return reset._replace(jobs=failures.without_handled_calls(tx, jobs=reset.jobs, nodes=reset.jobs))
 
 
 def _plan_calls(
     tx: Transaction, chosen: Sequence[Reset], allowed: list[str] | None, done: set[int]
 ) -> list[Reset] | Rejection:
-    """Plan the retries of the calls that made the chosen jobs fail, at any depth. Return them innermost first."""
+    """Plan the retries of the calls that made the chosen jobs fail, at any depth. Return them innermost first.
+
+    `done` has the numbers of the steps that are marked as done instead of running.
+    """
     planned = {job.number for reset in chosen for job in reset.jobs}
     call_resets: list[Reset] = []
-    pending = list(chosen)
-    while pending:
-        outer = pending.pop()
+    to_search = list(chosen)
+    while to_search:
+        outer = to_search.pop()
         # A restarted job makes new calls, and a step that is marked as done makes none.
         callers = [job for job in outer.jobs if job.number not in outer.restarted and job.number not in done]
         called = [job for job in failures.failed_calls(tx, callers, allowed) if job.number not in planned]
         planned.update(job.number for job in called)
-        # `failed_calls` has already followed the calls of ordinary jobs, so only graphs go back into `pending`.
-        if jobs := [job for job in called if not job.graph_flags]:
-            call_resets.append(Reset(jobs))
+        if ordinary_jobs := [job for job in called if not job.graph_flags]:
+            call_resets.append(Reset(ordinary_jobs))
+        # `failed_calls` follows nested calls, but stops at a graph. Plan each graph, and search its steps later.
         for flow, roots in _graphs_by_flow(called).items():
             reset = StoredGraph(tx, flow).plan(roots, allowed)
             if isinstance(reset, Rejection):
@@ -212,7 +234,7 @@ def _plan_calls(
             reset = _without_handled_calls(tx, reset)
             planned.update(job.number for job in reset.jobs)
             call_resets.append(reset)
-            pending.append(reset)
+            to_search.append(reset)
     return call_resets[::-1]
 
 
@@ -231,14 +253,16 @@ def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
 
 
 def later_steps(tx: Transaction, plan: Plan) -> tuple[str, ...]:
-    """Return the names of the saved steps that ran after a failure which this retry discards (rule 10.6).
+    """Return the names of the steps that durable handlers completed after the failure that is being retried (rule 10.6).
 
-    The user is warned about them, because they may have undone earlier work, and the retry does not repeat that work.
+    The user is warned about them. For example, a handler reserves stock, fails to charge, and releases the stock. The
+    retry charges again, but does not reserve again, because that step's result is saved.
     """
     if all(reset.is_plain_tree for reset in plan.chosen):
-        return ()
+        return ()  # A plain tree has no durable handlers.
     done = {step.number for step in plan.done}
     jobs = [job for reset in plan.chosen for job in reset.jobs if job.number not in done]
+    # A restarted or deleted job loses its saved steps and repeats all of its work, so it needs no warning.
     losing_saved_steps: set[int] = set()
     for reset in plan.chosen:
         losing_saved_steps.update(reset.restarted, (job.number for job in reset.removed))

@@ -1,7 +1,9 @@
 """Keeps a retry within the concurrency limits of the runs that it reopens (rule 9.14).
 
-A reopened run waits in line again, and holds its steps back meanwhile. It cannot hold back a job or a graph that one of
-its handlers added or called. A retry that repeats such work must therefore take the slot at once, or be refused.
+A run is a graph that was started from a template. If the template has a limit, the run needs a slot, which is identified
+by the limit's digest. A retry reopens a finished run, which then queues for a slot again while its steps wait. However, a
+job or graph that a step's handler added or called would start immediately. A retry that repeats such work must therefore
+take the slot at once, or be refused.
 """
 
 from __future__ import annotations
@@ -56,24 +58,25 @@ def plan(tx: Transaction, resets: Sequence[Reset], allowed: list[str] | None) ->
     job that one of its handlers added or called, because that job cannot wait.
     """
     if all(reset.is_plain_tree for reset in resets):
-        return SlotPlan()
+        return SlotPlan()  # A plain tree contains no graphs, so it needs no slots.
     jobs = {job.number: job for reset in resets for job in reset.jobs}
     reopened = {number: run for reset in resets for number, run in reset.reopened.items() if number in jobs}
     handler_jobs = [job for job in jobs.values() if _cannot_wait(job)]
     ancestry = Ancestry(tx, [*handler_jobs, *(jobs[number] for number in reopened)])
-    runs = _Runs(tx, {*reopened, *ancestry.owners})
+    enclosing_graphs = ancestry.owners
+    runs = _Runs(tx, {*reopened, *enclosing_graphs})
     rejection = runs.renew(reopened, jobs, allowed) or runs.check_nesting(reopened, jobs, ancestry)
     if rejection is not None:
         return rejection
-    continued_graphs = {number for reset in resets for number in reset.graphs}
+    retried_graphs = {number for reset in resets for number in reset.graphs}
     needed: dict[int, Job] = {}  # By run, the first job that makes it need its slot at once.
-    warnings: dict[str, None] = {}
+    warnings: dict[str, None] = {}  # An ordered set.
     for job in handler_jobs:
         for number in ancestry.above(job.number):
             limit = runs.missing_slot(number)
             if limit is None:
                 continue
-            if number in continued_graphs:
+            if number in retried_graphs:
                 needed.setdefault(number, job)
             else:
                 # Only a job inside the run is retried. The run itself is not reopened, so it takes no slot.
@@ -86,11 +89,13 @@ def plan(tx: Transaction, resets: Sequence[Reset], allowed: list[str] | None) ->
 
 def _cannot_wait(job: Job) -> bool:
     """Return whether a handler added or called this job, in which case no graph holds it back after a retry."""
-    has_parent = job.level > 1
+    has_parent = job.level > 1  # A root has level 1.
+    # A child without `graph_flags` is not a step of a graph, so it counts as added by a handler.
     return has_parent and (job.called or not job.graph_flags)
 
 
 def _describe_overlap(limit: RunLimit) -> str:
+    """Return the warning for a job that is retried alone, while the run around it holds no slot."""
     return (
         f"a job that a handler added or called runs without a slot of template {limit.template!r}, so it can overlap "
         "another run; to respect the limit, retry its flow instead"
@@ -101,11 +106,12 @@ class _Runs:
     """The graphs in and around a retry, with their limits and their rows in `slots`."""
 
     def __init__(self, tx: Transaction, numbers: set[int]) -> None:
+        """Load the graphs with these job numbers, their stored limits, and whether each holds or awaits a slot."""
         self._tx = tx
         self._current = run_limits.CurrentLimits(tx.db)
         # True for a graph that holds a slot, and False for one that is in line. Other graphs have no entry.
         self._is_holding: dict[int, bool] = {}
-        self.renewals: dict[int, Renewal] = {}
+        self.renewals: dict[int, Renewal] = {}  # `renew` adds the runs whose limits change.
         self.limits: dict[int, RunLimit] = {}
         self.jobs = {job.number: job for job in tx.load_many(sorted(numbers))}
         if not numbers:
@@ -165,29 +171,33 @@ class _Runs:
         if limit is None or self._is_holding.get(number) or self._max_holders(limit) is None:
             return None
         job = self.jobs[number]
-        # A graph that is already running without a slot started before its template had a limit, and may continue.
-        return limit if job.terminal or job.is_unopened else None
+        # `is_unopened` means that the graph has not let its steps start yet.
+        if job.terminal or job.is_unopened:
+            return limit
+        # The graph is running without a slot, so it started before its template had a limit. It may continue.
+        return None
 
     def check_room(self, needed: Mapping[int, Job], reopened: Mapping[int, ReopenedRun]) -> Rejection | None:
         """Return a rejection unless every run in `needed` can take its slot at once.
 
         `needed` maps each of those runs to its job that cannot wait. Other reopened runs compete for the slots.
         """
-        takers = defaultdict[str, list[RunLimit]](list)
+        limits_by_slot = defaultdict[str, list[RunLimit]](list)  # One entry for each run that wants the slot.
         for number in {*needed, *reopened}:
             if limit := self.missing_slot(number):
-                takers[slot_rules.digest(limit)].append(limit)
+                limits_by_slot[slot_rules.digest(limit)].append(limit)
         blocked_jobs = {slot_rules.digest(self.limits[number]): job for number, job in needed.items()}
         for slot, job in blocked_jobs.items():
             # `missing_slot` returns only limits that still apply, so `_max_holders` is never None here.
-            max_holders = min(self._max_holders(limit) or 0 for limit in takers[slot])
-            if not slots.has_room(self._tx, slot, len(takers[slot]), max_holders):
+            max_holders = min(self._max_holders(limit) or 0 for limit in limits_by_slot[slot])
+            competing_runs = len(limits_by_slot[slot])
+            if not slots.has_room(self._tx, slot, competing_runs, max_holders):
                 return rejections.slot_unavailable(job)
         return None
 
     def _max_holders(self, limit: RunLimit) -> int | None:
         """Return how many runs the limit's template allows at once now, or None if it no longer has a limit."""
-        return self._current.max_holders(limit.template, limit.limit)
+        return self._current.max_holders(limit.template, own_limit=limit.limit)
 
 
 def renew(tx: Transaction, renewals: Mapping[int, Renewal]) -> None:
@@ -230,7 +240,7 @@ def _header_changes(renewals: Mapping[int, Renewal]) -> dict[int, dict[str, str 
 def with_gate(job: Job, renewals: Mapping[int, Renewal]) -> Job:
     """Return the job with the OWNER flag if the retry gives its run a new limit, and otherwise unchanged.
 
-    The flag makes the run's steps wait until it has a slot. A run that started without a limit may not have it yet.
+    The flag makes the run's steps wait until the run has a slot. A run that started without a limit may lack the flag.
     """
     if job.number in renewals and renewals[job.number].new is not None:
         return replace(job, graph_flags=job.graph_flags | OWNER)

@@ -32,22 +32,22 @@ def describe(tx: Transaction, nodes: Sequence[Job]) -> Messages:
     """
     if not any(node.starts or node.state is State.COMPLETED for node in nodes):
         # No step has ever run, so this is a new run and not a retry.
-        return Messages(slots.TIMED_OUT, {}, slots.TIMED_OUT)
-    waiting = [node for node in nodes if node.is_held]
+        return Messages(run=slots.TIMED_OUT, failed_steps={}, other_steps=slots.TIMED_OUT)
+    waiting = [node for node in nodes if node.is_held]  # The graph has not released these steps.
     errors = _last_errors(tx, [node for node in waiting if node.starts])
-    owed = []
+    unfinished_cleanups = []
     failed = []
     for node in waiting:
         has_completed = node.starts and node.number not in errors
         if node.graph_flags & CLEANUP and not has_completed:
-            owed.append(node)
+            unfinished_cleanups.append(node)
         if node.number in errors:
             failed.append(node)
-    ancestry = Ancestry(tx, [*owed[:_MAX_NAMES], *failed[:1]])
+    ancestry = Ancestry(tx, [*unfinished_cleanups[:_MAX_NAMES], *failed[:1]])
     parts = [slots.RETRY_TIMED_OUT]
-    if owed:
-        names = ", ".join(repr(ancestry.path(node.number)) for node in owed[:_MAX_NAMES])
-        parts.append(f"clean-up is still owed: {names}{_and_more(owed, _MAX_NAMES)}")
+    if unfinished_cleanups:
+        names = ", ".join(repr(ancestry.path(node.number)) for node in unfinished_cleanups[:_MAX_NAMES])
+        parts.append(f"clean-up is still owed: {names}{_and_more(unfinished_cleanups, _MAX_NAMES)}")
     if failed:
         first = failed[0].number
         parts.append(f"step {ancestry.path(first)!r} had failed{_and_more(failed, 1)}: {errors[first]}")
@@ -55,7 +55,7 @@ def describe(tx: Transaction, nodes: Sequence[Job]) -> Messages:
         number: truncate_message(f"{slots.RETRY_TIMED_OUT}; the step had failed: {error}")
         for number, error in errors.items()
     }
-    return Messages("; ".join(parts), step_messages, slots.RETRY_TIMED_OUT)
+    return Messages(run="; ".join(parts), failed_steps=step_messages, other_steps=slots.RETRY_TIMED_OUT)
 
 
 def _and_more(jobs: Sequence[Job], shown: int) -> str:
@@ -63,7 +63,10 @@ def _and_more(jobs: Sequence[Job], shown: int) -> str:
 
 
 def _last_errors(tx: Transaction, steps: Sequence[Job]) -> dict[int, str]:
-    """Return the error of each step's last attempt, by job number. A step whose last attempt completed has no entry."""
+    """Return the error of each step's last attempt, by job number.
+
+    Only attempts that ended without completing are stored, so a step whose last attempt completed has no entry.
+    """
     if not steps:
         return {}
     errors = {}

@@ -32,7 +32,11 @@ def split(command: Reap) -> Iterator[tuple[int, Reap]]:
 
 
 def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
-    """Apply expired timers: end attempts, expire jobs and graphs, and requeue jobs whose delay is over."""
+    """Apply expired timers: end attempts, expire jobs and graphs, and requeue `parked` jobs, whose delay is over.
+
+    An attempt ends if it never reached its worker (undelivered), if its worker reconnected without it (abandoned), if it
+    ran too long (timed out), or if its lease expired (stalled).
+    """
     leases = [*command.undelivered, *command.abandoned, *command.timed_out, *command.stalled]
     numbers = [lease.number for lease in leases] + [ref.number for ref in (*command.expired, *command.parked)]
     jobs = {job.number: job for job in tx.load_many(numbers)}
@@ -44,7 +48,7 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
     def stall(job: Job, context: Context) -> Change:
         return execution.stall(job, context, command.stall_limits.get(job.token or ""))
 
-    for decide, expired_leases in (
+    for end_attempt, expired_leases in (
         (execution.undeliver, command.undelivered),
         (execution.abandon, command.abandoned),
         (execution.time_out, command.timed_out),
@@ -55,12 +59,12 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
             if job is None or job.token != lease.token or job.number in stopping:
                 continue
             # An attempt that was already waiting for its handler to stop counts as timed out, whichever timer ends it.
-            changes.apply(execution.time_out(job, tx.context) if job.timed_out else decide(job, tx.context))
+            changes.apply(execution.time_out(job, tx.context) if job.timed_out else end_attempt(job, tx.context))
     # `expire_graph` loads and saves jobs itself, so graphs are expired after the buffered changes are written.
     graphs = []
     for ref in command.expired:
         job = changes.find(ref)
-        if job is not None and job.graph_flags & OWNER:
+        if job is not None and job.graph_flags & OWNER:  # The job is a graph with steps of its own.
             graphs.append(ref)
         elif job is not None and (change := lifecycle.expire(job, tx.now_ms)) is not None:
             changes.apply(change)

@@ -76,7 +76,8 @@ class Completions:
                 or created != item.created_ms
                 or (flags & schema.NODE and self._has_deferred_items)
             ):
-                # An earlier settlement in this batch may terminate this node or its parents, so process them in order.
+                # Either the token belongs to another job, or this is a node of a flow and an earlier settlement was left
+                # for the general path. That one may terminate this node or its parents, so they must stay in order.
                 rest.append(index)
                 self._has_deferred_items = True
                 continue
@@ -140,22 +141,24 @@ def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
     """
     db = tx.db
     pins.unpin_children(tx, numbers)
+    # Note the jobs whose end may free a concurrency slot, so that those slots are examined later.
     tx.staged.ended_watches |= tx.watched_by_run_slots(numbers)
     order = {number: at for at, number in enumerate(numbers)}
     freed: dict[int, int] = {}  # By parent, the number of its children that completed.
     last: dict[int, int] = {}  # By parent, the position in `numbers` of the last of those children.
-    possible_roots = dict.fromkeys(numbers, _COMPLETED)
+    possible_roots = dict.fromkeys(numbers, _COMPLETED)  # The final state of each job that no parent was waiting for.
     for parent, child in db.run_each("free_edges", numbers):
         possible_roots.pop(child, None)
         freed[parent] = freed.get(parent, 0) + 1
         last[parent] = max(last.get(parent, 0), order[child])
-    # `_count_down` updates the simple parents and removes them from `freed`. The loop below handles the rest.
+    # `_count_down` updates most parents in one statement and removes them from `freed`. It leaves those that need more
+    # work, such as a delay that starts after their last child, for the loop below.
     effects = _count_down(tx, freed) + template_results.record(db, possible_roots, tx.now_ms)
     released = []
     waiting: dict[int, int] = {}
     for parent_job in sorted(tx.load_many(list(freed)), key=lambda job: last[job.number]):
         step = flow.dropped(parent_job, freed[parent_job.number], tx.context)
-        if step.change is not None:
+        if step.change is not None:  # The parent has no more children to wait for.
             released.append(step.change)
         else:
             waiting[parent_job.number] = step.parent.pending

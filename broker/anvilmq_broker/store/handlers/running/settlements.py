@@ -131,17 +131,21 @@ def _settle_one(
         if execution.must_await(job, item):
             return rejections.children_pending(job)
         if suspensions is not None and item.waits and not job.cancel_requested:
+            # A durable handler is suspending the job until one of its waits ends, such as a sleep or a wait for a signal.
             if isinstance(begun := suspensions.begin(job, item), Rejection):
                 return begun
             item = begun
         if item.hold and not job.cancel_requested:
+            # The handler's code does not fit the job's checkpoints, so the job tries again after a growing delay.
             item = msgspec.structs.replace(item, delay_ms=holds.record(tx, [job], item.reason)[job.number])
         change = execution.settle(job, item, tx.context)
         changes.apply(change)
         if item.discarded_failures and not job.cancel_requested:
+            # The next run must repeat these failed steps and calls, instead of replaying their saved failures.
             failures.discard(tx, change.job, item.discarded_failures)
         if job.durable and (item.discards_path or item.outcome == SettleOutcome.AWAIT_CHILDREN):
-            # Later runs may skip the steps saved by this attempt, or all saved steps if the job now awaits children.
+            # The next run may take another path through the handler, so it need not reach the steps that this attempt
+            # saved. If the job only awaits children, that applies to all of its saved steps.
             since_ms = job.started_at_ms if item.discards_path else 0
             failures.discard_path(tx, job, since_ms)
         if job.durable and change.job.state == State.COMPLETED:

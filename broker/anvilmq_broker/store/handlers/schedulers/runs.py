@@ -140,6 +140,7 @@ class RunStarter:
         # The run's job number was chosen in advance, so skip any earlier numbers that were left unused.
         if unused := run.number - tx.staged.next_number:
             tx.skip_numbers(unused)
+        # A backfill has only its scheduler's name, so that it does not count as one of that scheduler's regular runs.
         origin = Origin(NO_SCHEDULER if run.is_backfill else run.scheduler.number, definition.name, run.tick)
         if definition.spec.flow is None:
             return writer.add_run(run.nodes[0].job, origin, effects)
@@ -148,6 +149,7 @@ class RunStarter:
         stored = self._inputs.find_template(target.template)
         run_info = self._run_info(definition, run.tick, run.number)
         parameters = template.target_parameters(target, run_info)
+        # The result is JSON text or a rejection, and a rejection would already have stopped the run from being rendered.
         assert isinstance(parameters, str), "the run was rendered from these parameters"
         root = flows.create(tx, writer, run.nodes, effects, origin, stored, parameters, run_info)
         return JobRef(root, tx.now_ms)
