@@ -67,7 +67,10 @@ def reduce_garbage_collection(arguments: Sequence[str]) -> None:
 
 
 def run(arguments: Sequence[str], environment: Environment, command: Any = None, program: str = "anvilmq") -> int:
-    """Run a command line and return its exit code. With no arguments, print the help."""
+    """Run a command line and return its exit code. With no arguments, print the help.
+
+    `command` is the root of the Click command tree. The kubectl plugin passes its own, and the default is the CLI's.
+    """
     command = command or _root_command(selected_command(arguments))
     try:
         code = command.main(list(arguments) or ["--help"], prog_name=program, standalone_mode=False, obj=environment)
@@ -90,11 +93,11 @@ def selected_command(arguments: Sequence[str]) -> str | None:
     for word in words:
         if word in _COMMANDS or word in _GROUPS:
             return word
-        name, has_value, _ = word.partition("=")
+        name, equals_sign, _ = word.partition("=")
         if name not in _COMMON_LEADING_OPTIONS:
             return None
-        if not has_value:
-            next(words, None)
+        if not equals_sign:
+            next(words, None)  # Skip the option's value, which is the next word.
     return None
 
 

@@ -106,8 +106,8 @@ def register(
     Args:
         prints_data: Whether the command takes the options for the output format.
         connects: Whether it takes the connection options. If not, using one is an error.
-        only_reads_files: Ignore connection options before the command's name instead of refusing them, so that it
-            works through an alias such as `anvilmq --url HOST:PORT`.
+        only_reads_files: An exception to that error, for an offline command such as `lint`. Connection options before
+            its name are ignored, so that it also works for a user whose shell alias is `anvilmq --url HOST:PORT`.
     """
     shared = shared_options(prints_data=prints_data, connects=connects)
     callback = _make_callback(command, shared, ignored=_CONNECTION if only_reads_files else ())
@@ -146,7 +146,7 @@ def _make_callback(command: Command, shared: list[inspect.Parameter], ignored: C
 
     def call(context: typer.Context, **values: Any) -> None:
         """Run the command. Shared options after its name override the root options, which come before it."""
-        del values["help"]
+        del values["help"]  # --help has its own callback, which exits before this function runs.
         command_options = {parameter.name: values.pop(parameter.name) for parameter in shared}
         root_options = {name: value for name, value in _root_options(context).items() if name not in ignored}
         if unsupported := sorted(root_options.keys() - command_options.keys()):

@@ -30,16 +30,19 @@ class Links(NamedTuple):
 def step_after_skip(steps: Sequence[Links], optional: str, reader: Links) -> str | None:
     """Return the name of a step that still runs after `reader` is skipped, or None if there is no such step.
 
-    `reader` is skipped if it needs the result of the step named `optional`, and that step fails. `steps` omits the
-    clean-up steps, which run in any case. A step whose condition tests one of the affected steps has been written with
-    this case in mind, so it does not count.
+    `reader` is skipped if it needs the result of the step named `optional`, and that step fails. A step whose condition
+    tests the failed step or a skipped one was written with this case in mind, so it does not count. `steps` must omit
+    the clean-up steps, which run in any case.
     """
-    if optional not in reader.required or optional in reader.tested:
-        return None
+    if optional not in reader.required:
+        return None  # The failure does not skip `reader`.
+    if optional in reader.tested:
+        return None  # The condition of `reader` tests the optional step, so the skip is deliberate.
     skipped = _skipped_with(steps, reader.name)
     for step in steps:
-        # Ignore a step that is skipped as well, or that is meant to run after a failure.
-        if step.name in skipped or optional in step.required or not step.needs_success:
+        is_also_skipped = step.name in skipped or optional in step.required
+        is_meant_to_run_after_failure = not step.needs_success
+        if is_also_skipped or is_meant_to_run_after_failure:
             continue
         is_deliberate = optional in step.tested or not skipped.isdisjoint(step.tested)
         follows_skipped_step = not skipped.isdisjoint(step.dependencies)

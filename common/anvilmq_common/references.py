@@ -123,7 +123,7 @@ def is_mentioned(text: str) -> bool:
 
 
 def names_in(text: str) -> list[str]:
-    """Return the name of each placeholder in a text, such as `params.day`."""
+    """Return the text inside each `$(...)`, valid or not, such as `params.day`. An escaped `$$(...)` is skipped."""
     return _PLACEHOLDER.findall(text)
 
 

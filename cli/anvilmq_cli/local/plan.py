@@ -29,8 +29,9 @@ class Plan(NamedTuple):
     """The steps that a local command can run, with their stubs and settings.
 
     Attributes:
-        steps: The steps that can run.
-        real: The handlers of those steps that run for real in at least some of their jobs.
+        steps: The steps that can run. A step's `target` is the queue and name of its job, if it has one.
+        handlers: The pods and HTTP requests that the manifests define, by target.
+        real: The handlers of those steps that are not replaced by a stub (a fixed result) in all of their jobs.
     """
 
     bundle: Bundle
@@ -44,12 +45,12 @@ class Plan(NamedTuple):
 
     @property
     def needs_engine(self) -> bool:
-        """Whether any pod really runs instead of being stubbed, which takes a container engine."""
+        """Whether a container engine such as Docker is needed, because some pod is not replaced by a stub."""
         return any(defined.handler.pod is not None for defined in self.real)
 
     @property
     def worker_steps(self) -> list[Step]:
-        """The steps that need the user's own worker, because the manifests define no pod or request for their job."""
+        """The steps that need the user's own worker, because the manifests define no pod or HTTP request for them."""
         return [step for step in self.steps if step.target and step.target not in self.handlers]
 
 
@@ -70,6 +71,7 @@ def read(paths: Iterable[str], terminal: Terminal) -> Bundle:
         for name in names:
             data = files.read(flag="", path=name, terminal=terminal)
             bundle.add(data, files.display_name(name))
+            # kubectl reads an unquoted y or n as a boolean, so the cluster would see another value than a local run.
             documents.warn_of_booleans(yaml_loader.lines_with_booleans(data), files.display_name(name), terminal)
     if bundle.skipped:
         kinds = ", ".join(f"{count} {kind}" for kind, count in bundle.skipped.items())
@@ -78,7 +80,7 @@ def read(paths: Iterable[str], terminal: Terminal) -> Bundle:
 
 
 def build(bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags) -> Plan:
-    """Return the plan for these steps, after checking that each pod or request can run or has a stub.
+    """Return the plan for these steps, after checking that each pod or HTTP request can run or has a stub.
 
     With --no-retry, this edits the bundle's jobs in place. Raises UsageError or ManifestError.
     """
@@ -91,6 +93,7 @@ def build(bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags) -> Plan:
     used = {step.target: handlers[step.target] for step in runnable if step.target in handlers}
     real = {step.target: used[step.target] for step in runnable if step.target in used and not stubs.covers(step)}
     volumes = _volumes(flags, used.values())
+    # Even a stubbed pod must render to a manifest. A real handler also needs its Secrets and volumes on this machine.
     for defined in used.values():
         preflight.check_renders(defined)
     for defined in real.values():

@@ -18,7 +18,7 @@ from anvilmq_proto.v1 import types_pb2
 
 
 class StepPrinter(Listener):
-    """Prints each line after the path of its step, on standard error.
+    """Prints each log line as `STEP | LINE`, as the local runner produces it. `Terminal.error` writes to stderr.
 
     Attributes:
         echoed_jobs: The IDs of the jobs whose logs the runner passes to `logged`.
@@ -28,10 +28,14 @@ class StepPrinter(Listener):
         self._terminal = terminal
         self._shows_pods = plan.flags["show_pods"]
         self.echoed_jobs: set[str] = set()
+        # The column of paths fits every step that runs a job.
         self._width = max((len(step.path) for step in plan.steps if step.target), default=0)
 
     def started(self, job: Job) -> None:
-        """Remember that this job's lines arrive through `logged`, so that they are not also printed from the broker."""
+        """Note that the runner has started a job, and will pass its log lines to `logged`.
+
+        The broker stores the same lines, so `OtherLogs`, which prints the broker's logs, must skip this job.
+        """
         self.echoed_jobs.add(job.id)
 
     def logged(self, step: str, line: str, level: str) -> None:
@@ -43,7 +47,7 @@ class StepPrinter(Listener):
             self._terminal.error(f"{step:{self._width}} | {line}")
 
     def rendered(self, step: str, pod: Mapping[str, Any]) -> None:
-        """Print a pod as a YAML document if --show-pods is set."""
+        """Print the manifest of a pod that is about to run as a YAML document, if --show-pods is set."""
         if self._shows_pods:
             self._terminal.error(f"--- # {step}\n{yaml_text.dump(pod).rstrip()}")
 

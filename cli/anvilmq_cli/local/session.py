@@ -23,9 +23,10 @@ if TYPE_CHECKING:
 
 @contextlib.asynccontextmanager
 async def open_node(cli: Cli, plan: Plan, admin: Admin, store_id: str | None = None) -> AsyncIterator[Node | None]:
-    """Yield a Node that runs pods on the container engine, or None if no pod really runs. Raises CommandExit.
+    """Yield a Node that runs pods in Docker or Podman, or None if no pod runs without a stub. Raises CommandExit.
 
-    If `store_id` is set, it identifies broker data that outlives the command, and the workspaces are kept for it.
+    `store_id` identifies the broker's database if that outlives the command. The runs' workspace volumes are then kept
+    too, so that a later command with the same database can use them.
     """
     if not plan.needs_engine:
         yield None

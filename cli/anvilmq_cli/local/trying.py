@@ -110,6 +110,7 @@ async def run(cli: Cli, request: Request, flags: LocalFlags) -> int:
                 if job is not None:
                     await _print_steps(cli, admin, job)
                 if node is not None:
+                    # Unless the user interrupted the run, keep its unexpired workspace volumes for inspection.
                     await _stop_node(cli, node, keeps_workspaces=not interrupts.first.is_set())
     if job is None or interrupts.first.is_set():
         return exits.INTERRUPTED
@@ -186,15 +187,16 @@ async def _prepare_start_request(cli: Cli, admin: Admin, entry: Resource, reques
             raise exits.UsageError("--at", "a scheduler can only run a past time; choose one, or run its template")
         await applying.apply_scheduler(admin, entry, is_suspended=True)
         return TriggerSchedulerRequest(name=entry.name, tick_at_ms=request.at_ms)
+    # `attribute_errors` rewrites a rejection to name its source, which is the FlowRun's file or a command-line option.
     if entry.kind == FLOW_RUN:
         run_request = applying.run_request(entry)
-        errors_named = applying.blamed_on(entry)
+        attribute_errors = applying.blamed_on(entry)
     else:
         run_request = RunFlowTemplateRequest(template=entry.name, parameters_json=_parameters_json(cli, entry, request))
-        errors_named = template_values.errors_named_by_flag(request.param, request.params)
+        attribute_errors = template_values.errors_named_by_flag(request.param, request.params)
     run_request.run_time_ms = request.at_ms or 0  # 0 means now.
     run_request.dry_run = True
-    with errors_named:
+    with attribute_errors:
         await admin.run_flow_template(run_request)
     run_request.dry_run = False
     return run_request
@@ -239,7 +241,11 @@ async def _follow(
 async def _workers(
     cli: Cli, plan: Plan, broker: in_process.Broker, app: Anvil | None, node: Node | None, printer: StepPrinter
 ) -> AsyncIterator[None]:
-    """Run a worker for the pods, requests and stubs during the block, and another for the user's `app` if any."""
+    """Run up to two workers during the block.
+
+    The first passes pods, HTTP requests and the stubbed jobs of other queues to the local runner. The second serves
+    the queues of the user's `app`, if there is one, with its stubbed steps replaced.
+    """
     runner_app = Anvil()
     broker.connect(runner_app)
     runner = Runner(runner_app, plan.bundle, plan.stubs, cli.clock, printer, node)
@@ -262,12 +268,15 @@ async def _print_steps(cli: Cli, admin: Admin, job: types_pb2.Job) -> None:
 
 
 async def _stop_node(cli: Cli, node: Node, *, keeps_workspaces: bool) -> None:
-    """Stop the remaining pods. If `keeps_workspaces` is set, keep the unexpired workspaces and say how to see them."""
+    """Stop the remaining pods. If `keeps_workspaces` is set, keep the unexpired workspaces and say how to see them.
+
+    A workspace is the volume that a run's steps share. Closing the node removes any that are not in `kept_volumes`.
+    """
     await node.stop()
     if not keeps_workspaces:
         return
     program = "podman" if node.engine.is_podman else "docker"
-    unexpired = await node.workspaces.remove_finished(cli.now_ms())
+    unexpired = await node.workspaces.remove_finished(cli.now_ms())  # This returns the volumes that remain.
     for name in unexpired:
         node.owner.kept_volumes.add(name)
         cli.terminal.error(f"kept the workspace in the volume {name}")

@@ -43,6 +43,7 @@ def main() -> NoReturn:
 
         @cache
         def resolve(options: Connection) -> Connection:
+            """Open a tunnel to the cluster's broker on first use, and keep it open until the command ends."""
             return stack.enter_context(open_tunnel(kubectl, terminal, options))
 
         environment = Environment(

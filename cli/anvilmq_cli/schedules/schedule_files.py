@@ -31,7 +31,7 @@ def to_scheduler(document: Any) -> Scheduler:
 
 
 def warnings(document: Any) -> list[str]:
-    """List the likely mistakes in a valid document."""
+    """List the likely mistakes in a valid document, which is a JobScheduler manifest, a bare spec or protobuf JSON."""
     is_manifest = validation.is_manifest(document)
     is_protobuf_json = "spec" in document and not is_manifest
     if is_protobuf_json:

@@ -89,14 +89,14 @@ def run(
         raise exits.UsageError("", str(error)) from error
     for handler in logging.getLogger().handlers:
         if isinstance(handler.formatter, worker_logs.JsonLines):
-            handler.addFilter(_omit_arguments)
+            handler.addFilter(_omit_task_arguments)
     startup.connect(worker.anvil, cli.resolve_connection())
     address = worker.anvil.client.settings.address
     cli.terminal.note(f"worker {worker.hostname} running {app} against {address}; press Ctrl-C to stop")
     return worker.run(grace=grace, http=http)
 
 
-def _omit_arguments(record: logging.LogRecord) -> bool:
+def _omit_task_arguments(record: logging.LogRecord) -> bool:
     """Celery attaches a task's arguments to its records, and the JSON format would print them."""
     if record.name.startswith("celery."):
         vars(record).pop("data", None)

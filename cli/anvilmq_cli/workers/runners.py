@@ -123,7 +123,8 @@ def http_command(
             check_header(name, value)
     except ValueError as error:
         raise exits.UsageError("--header", str(error)) from error
-    # `hold` pauses a queue after a 429. It is called only once `app`, which needs the handler, has been created below.
+    # The handler calls `hold` to pause a queue after a 429. That lambda can use `app` although it is created below,
+    # because no job runs before then.
     handler: HttpHandler = HttpHandler(
         target,
         lambda: headers,

@@ -33,27 +33,33 @@ async def _send_flow_retry(context: Context, request: flow_api.RetryFlowRequest)
 def warnings(later_steps: Sequence[str], others: Sequence[str]) -> str:
     """Return the sentences to append to the confirmation of a retry, each with a leading space.
 
-    `later_steps` had already run and are not undone. `others` are the broker's other warnings.
+    Args:
+        later_steps: The steps that ran after the failure that is being retried. The retry does not undo their effects.
+        others: The broker's other warnings.
     """
     return formats.later_steps(later_steps) + "".join(f" Warning: {text}." for text in others)
 
 
 async def retry_job(context: Context, job_id: str) -> str:
+    """Retry a job, and return the confirmation with any warnings from the broker."""
     response = await send_job_retry(context, job_api.RetryJobRequest(job_id=job_id))
     return f"The job will run again.{warnings(response.later_steps, response.warnings)}"
 
 
 async def restart_job(context: Context, job_id: str) -> str:
+    """Retry a job without its saved steps and with its attempts reset. Return the confirmation with any warnings."""
     response = await send_job_retry(context, job_api.RetryJobRequest(job_id=job_id, reset_attempts=True, restart=True))
     return f"The job will run again from its first step.{warnings(response.later_steps, response.warnings)}"
 
 
 async def redrive_job(context: Context, job_id: str) -> str:
+    """Move a job from a dead-letter queue back to its original queue. Return the confirmation with any warnings."""
     job = await context.admin.redrive_job(job_api.RedriveJobRequest(job_id=job_id))
     return f"Sent the job back to {job.queue}.{warnings(job.later_steps, job.warnings)}"
 
 
 async def retry_flow(context: Context, flow_id: str) -> str:
+    """Retry a flow's failed and cancelled jobs, and return the confirmation with any warnings from the broker."""
     response = await _send_flow_retry(context, flow_api.RetryFlowRequest(flow_id=flow_id))
     return (
         f"Retried {formats.plural(response.retried_count, 'job')}.{warnings(response.later_steps, response.warnings)}"
@@ -97,6 +103,7 @@ async def describe_flow_retry(context: Context) -> str:
 
 
 async def describe_step_retry(context: Context) -> str:
+    """Say what a retry of the step in the URL would run again, before the user confirms it."""
     rule = "This step and every step after it will run again. Their results and approvals will be deleted."
     return rule + await _name_steps(context, job_api.RetryJobRequest(job_id=context.param("id")))
 
@@ -104,7 +111,7 @@ async def describe_step_retry(context: Context) -> str:
 async def _name_steps(context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest) -> str:
     """Ask the broker what a retry would do, and return sentences that name its steps or say why it would be refused.
 
-    The result is empty if the broker is too old to preview a retry.
+    The result starts with a space, so that it can be appended. It is empty if the broker is too old to preview a retry.
     """
     if retry_plans.FEATURE not in context.info.features:
         return ""
@@ -119,7 +126,10 @@ async def _name_steps(context: Context, request: flow_api.RetryFlowRequest | job
 
 
 def describe_steps(steps: Sequence[flow_api.PlannedStep]) -> str:
-    """Return sentences that name the steps that a retry will run, and point out those that have completed before."""
+    """Return sentences that name the steps that a retry will run, and point out those that have completed before.
+
+    The text starts with a space, so that it can be appended to another sentence.
+    """
     if not steps:
         return " No step will run."
     text = f" These steps will run: {retry_plans.list_names([retry_plans.name_of(step) for step in steps])}."
@@ -136,7 +146,8 @@ async def plan_done(context: Context, step: types.Job) -> tuple[str, list[flow_a
     """
     if retry_plans.FEATURE not in context.info.features:
         return "", []
-    # A step that has already completed needs a result to be marked. Any result gives the same plan, so send "null".
+    # A step can also be marked to replace a result that was lost, but the broker does so only if it gets a new one.
+    # The value does not affect the preview, so send "null".
     request = flow_api.RetryFlowRequest(flow_id=step.flow_id, done_step=step.job_id, done_result_json="null")
     # If the retry is rejected, submitting the form shows the reason.
     with suppress(errors.FailedPrecondition):

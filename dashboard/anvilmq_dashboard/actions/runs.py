@@ -65,7 +65,7 @@ class Field(NamedTuple):
 
 
 async def show_form(context: Context) -> Response:
-    """Fill the form with the defaults, and with the inputs of the flow in the URL, if there is one."""
+    """Show the form with the template's defaults. If the URL names an earlier run, use that run's values and time."""
     fields = await _fields(context)
     earlier: dict[str, str] = {}
     time_inputs: dict[str, str] = {}
@@ -74,6 +74,7 @@ async def show_form(context: Context) -> Response:
     if flow_id := context.param("flow"):
         flow = await context.admin.get_flow(flow_api.GetFlowRequest(job_id=flow_id, depth=1, include_source=True))
         defaults = run_parameters.split(flow.defaults_json)
+        # A run records the parameters that it was given, and, since release 0.6, the defaults that it used for the rest.
         earlier = defaults | run_parameters.split(flow.parameters_json)
         # The notice explains where the form differs from that run.
         if fields and not flow.parameters_json:
@@ -112,7 +113,10 @@ def _render(
 
 
 async def _repeat_time(context: Context, flow: flow_api.GetFlowResponse) -> tuple[dict[str, str], str]:
-    """Return the form inputs that give a new run the same time as an earlier one, and a notice that explains them."""
+    """Return the form inputs that give a new run the same logical time as an earlier one, and a notice about them.
+
+    That is the time that steps see as `$(run.time)` and `$(run.date)`, and not the time at which the run starts.
+    """
     run_time = flow.run_time
     if not run_time.at_ms:
         return {}, "This broker is too old to repeat a run's time, so the new run is for today."

@@ -38,7 +38,8 @@ async def perform(context: Context) -> Response:
     warnings = []
     for job_id in job_ids:
         try:
-            warnings.append(await _apply(context, verb, job_id))
+            broker_warnings = await _apply(context, verb, job_id)  # This is "" if the action caused none.
+            warnings.append(broker_warnings)
         except errors.CallError as error:
             rejected.append(error.message)
     skipped = f" Skipped {plural(len(rejected), 'job')}: {rejected[0]}" if rejected else ""

@@ -94,11 +94,11 @@ class _Server:
         """Run one operation with the caller's token, and turn any refusal or broker error into an error response."""
         try:
             query = inputs.query(request.scope["query_string"], operation.options)
-            with ExitStack() as held, acting_as(token=inputs.token(request.headers)):
-                # The request and its body count toward the server's limits until `held` closes.
+            with ExitStack() as reservations, acting_as(token=inputs.token(request.headers)):
+                # The server limits its concurrent requests and their bytes. Reserve a share of each until the block ends.
                 self._requests[operation.method].take(1)
-                held.callback(self._requests[operation.method].release, 1)
-                body = await self._read(request, held)
+                reservations.callback(self._requests[operation.method].release, 1)
+                body = await self._read(request, reservations)
                 await self._check_anonymous_access()
                 received = inputs.Input(request.path_params, query, request.headers, body, self._sessions.proxy.header)
                 return await operation.run(self._sessions.api.admin, received)
@@ -107,12 +107,12 @@ class _Server:
         except errors.AnvilError as error:
             return _translate(error).response(request.method)
 
-    async def _read(self, request: Request, held: ExitStack) -> bytes:
+    async def _read(self, request: Request, reservations: ExitStack) -> bytes:
         if request.headers.get("content-encoding", "identity").lower() != "identity":
             raise invalid("Content-Encoding", "compressed bodies are not supported; turn off the sender's compression")
         _check_size(int(request.headers.get("content-length", 0)))
         body = bytearray()
-        held.callback(lambda: self._bytes.release(len(body)))
+        reservations.callback(lambda: self._bytes.release(len(body)))
         try:
             async with asyncio.timeout(BODY_TIMEOUT_S):
                 async for chunk in request.stream():

@@ -83,8 +83,8 @@ class Input(NamedTuple):
         `param.NAME=TEXT`, `param.NAME:=JSON`, and `header.NAME=HEADER` for the value of a request header.
         """
         if "body" in self.query:
-            data, content_type = self.payload()
-            if content_type:
+            data, non_json_type = self.payload()
+            if non_json_type:
                 data = _text(data)  # A body that is not JSON becomes a JSON string.
             elif not data:
                 data = b"null"
@@ -100,7 +100,8 @@ class Input(NamedTuple):
                 data = msgspec.json.encode(self._header(field, value))
             elif field.startswith(PARAMETER):
                 name = field.removeprefix(PARAMETER).removesuffix(":")
-                data = value.encode() if field.endswith(":") else msgspec.json.encode(value)
+                is_json = field.endswith(":")  # In `param.NAME:=JSON`, the colon is parsed as part of the field.
+                data = value.encode() if is_json else msgspec.json.encode(value)
             else:
                 continue
             if name in values:
@@ -125,9 +126,9 @@ class Input(NamedTuple):
             raise invalid(name, "must be UTF-8 text to become a parameter") from None
 
     def _can_store(self, header: str) -> bool:
-        """Return whether a header's name is valid, and is not that of a header with credentials.
+        """Return whether a caller may have this header's value stored as an idempotency key or a run's parameter.
 
-        Its value would become a key or a parameter, which anyone who can read the job can see.
+        The name must be valid. Headers with credentials are refused, because anyone who can read the job would see them.
         """
         is_secret = header.lower() in (*_CREDENTIALS, self.token_header.lower())
         return re.fullmatch(r"[A-Za-z0-9_-]+", header) is not None and not is_secret

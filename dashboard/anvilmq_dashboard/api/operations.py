@@ -66,13 +66,13 @@ async def _run_template(admin: Admin, request: Input) -> Response:
         run = await admin.run_flow_template(message)
     except errors.InvalidArgument as error:
         name = error.metadata.get("parameter", "")
-        expected = error.metadata.get("expected")
+        expected = error.metadata.get("expected")  # The parameter's declared type, if its value had another.
         field = PARAMETER + name
         if expected and field in request.query:
             raise invalid(field, f"must be {expected}; to send JSON instead of text, write {field}:=VALUE") from error
-        if expected and name == request.query.get("body"):
-            _, content_type = request.payload()
-            if content_type:  # It is empty for JSON.
+        if expected and name == request.query.get("body"):  # `?body=NAME` made the whole body this parameter's value.
+            _, non_json_type = request.payload()
+            if non_json_type:
                 problem = f"parameter {name} must be {expected}, but a body of this type is text; send application/json"
                 raise invalid("Content-Type", problem) from error
         raise

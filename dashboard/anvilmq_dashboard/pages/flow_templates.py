@@ -47,8 +47,9 @@ async def show(context: Context) -> Response:
     max_runs = 1 + _MAX_CELLS // template.node_count
     runs: list[flow_api.FlowTree] = []
     for root in recent[:max_runs]:
-        # A graph has a jobless root, and its steps are one level below it. A tree of jobs is read in full.
-        request = flow_api.GetFlowRequest(job_id=root.job_id, depth=2 if root.jobless else 30, max_children=1_000)
+        # The root of a graph runs no job itself, and its steps are one level below it. A tree of jobs is read in full.
+        is_graph = root.jobless
+        request = flow_api.GetFlowRequest(job_id=root.job_id, depth=2 if is_graph else 30, max_children=1_000)
         with suppress(errors.NotFound):
             runs.append((await context.admin.get_flow(request)).root)
     steps = flow_steps.in_running_order(template_steps.unstarted(template.root))

@@ -103,16 +103,17 @@ async def _show_graph(context: Context, root: flow_api.FlowTree, run: run_detail
         request = flow_api.GetFlowRequest(job_id=root.job.job_id, depth=2, max_children=1_000)
         root = (await context.admin.get_flow(request)).root
     steps = list(flow_steps.outline(root))
-    top = flow_steps.FlowStep(root.job.node_key, root, after=())
+    outermost_steps = [step for step in steps if not step.parents]  # Those that are not inside a loop or a template.
+    root_step = flow_steps.FlowStep(root.job.node_key, root, after=())
     start_ms, length_ms = flow_steps.time_range(root, steps, context.info.now_at_ms)
     return context.render(
         "graph.html",
         run=run,
         root=root.job,
         steps=steps,
-        top=top,
+        top=root_step,
         flow_state=flow_steps.describe_flow(root),
-        drawing=None if top.is_loop else step_graph.lay_out([step for step in steps if not step.parents]),
+        drawing=None if root_step.is_loop else step_graph.lay_out(outermost_steps),
         start_ms=start_ms,
         length_ms=length_ms,
         truncated=root.truncated,

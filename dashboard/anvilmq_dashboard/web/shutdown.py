@@ -23,7 +23,7 @@ class ShutdownMiddleware:
         self._is_stopping = False
 
     def stop(self) -> None:
-        """Start the time limit of every open request. Later requests get theirs when they arrive."""
+        """Time out the open requests: reads at once, and writes after a grace period. Later ones are treated alike."""
         self._is_stopping = True
         for limit, method in self._open.items():
             _set_limit(limit, method)

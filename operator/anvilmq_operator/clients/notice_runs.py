@@ -53,14 +53,16 @@ async def _describe(brokers: Brokers, namespace: str, run_id: str) -> notice_bod
     if not job.flow_id:
         return notice_bodies.describe_job(job)
     request = flow_steps.whole_flow(run_id)
-    request.include_source = True
+    request.include_source = True  # Also return the run's template and parameters.
     return notice_bodies.describe_flow(await brokers.call(namespace, "GetFlow", lambda admin: admin.get_flow(request)))
 
 
 async def find_stuck(brokers: Brokers, namespace: str, flow_runs: Mapping[str, model.Key]) -> dict[model.Key, StuckRun]:
     """Return a stuck run for each FlowRun or template that has one. Raises AnvilError or KubeError.
 
-    The search looks only at queues that have a blocked job or no worker, so a healthy namespace costs one call.
+    A run is stuck if one of its jobs has no worker, or is blocked. A worker reports an active job as blocked when it
+    makes no progress, as when its pod cannot start. Only queues with such jobs are searched, so a healthy namespace
+    costs one call.
 
     Args:
         flow_runs: The FlowRuns by flow ID. Any other run belongs to its template, unless a scheduler started it.
@@ -76,15 +78,16 @@ async def find_stuck(brokers: Brokers, namespace: str, flow_runs: Mapping[str, m
                 suspects.setdefault(key, job)
     stuck = {}
     for key, job in suspects.items():
+        # An empty `pooled` means that a missing worker counts even if a WorkerPool should be starting one.
         cause = (await runs.inspect_job(brokers, namespace, job.job_id, pooled=())).blocker
-        # An active suspect was reported as blocked by its worker. A waiting one counts only if it has no worker.
+        # Every active suspect is blocked. A waiting one counts only if it has no worker, and not for any other wait.
         if cause is not None and (cause.reason == Reason.NO_WORKER or job.state == types_pb2.JOB_STATE_ACTIVE):
             stuck[key] = StuckRun(job.flow_id, cause)
     return stuck
 
 
 async def _troubled_queues(brokers: Brokers, namespace: str) -> list[queue_service_pb2.Queue]:
-    """Return the first few queues that have a blocked job, or have waiting jobs and no worker."""
+    """Return the first few queues that have waiting jobs and no worker, or a job that its worker reports as stuck."""
     request = queue_service_pb2.ListQueuesRequest(page_size=1_000, count_due_as_waiting=True)
     fetch = partial(brokers.call, namespace, "ListQueues", lambda admin: admin.list_queues(request))
     queues = [queue async for page in all_pages(request, fetch) for queue in page.queues]
@@ -113,6 +116,7 @@ async def _template_keys_by_flow(brokers: Brokers, namespace: str, flow_ids: set
     """Map each flow ID to the key of its FlowTemplate. Flows without a template are left out."""
     if not flow_ids:
         return {}
+    # `include_source` adds the name of each flow's template to the response.
     request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=flow_ids, include_source=True)
     response = await brokers.call(namespace, "BatchGetFlows", lambda admin: admin.batch_get_flows(request))
     flows = [flow for flow in response.flows if flow.template]

@@ -49,18 +49,20 @@ class Receiver(NamedTuple):
 
 
 async def find(kube: Kube, settings: Settings, namespace: str) -> Receiver | None:
-    """Return the namespace's own receiver, or else the chart's, or None if there is neither. Raises Refused."""
+    """Return the receiver that a namespace's notices go to, or None if there is none. Raises Refused.
+
+    A namespace can name its own in a Secret, but only if the Helm chart lists the allowed hosts. Otherwise, the
+    receiver comes from the chart's Secret, which is mounted in the operator's pod.
+    """
     try:
         secret = await kube.find("Secret", namespace, SECRET) if settings.notice_hosts else None
     except KubeError as error:
         raise Refused(f"cannot read Secret {SECRET}: {error.message[:500]}") from None
     if secret is None:
         directory = settings.notice_secret
-        return (
-            _parse(await asyncio.to_thread(_read_mounted_secret, Path(directory)), "the chart's Secret")
-            if directory
-            else None
-        )
+        if not directory:
+            return None
+        return _parse(await asyncio.to_thread(_read_mounted_secret, Path(directory)), "the chart's Secret")
     values = {name: base64.b64decode(value) for name, value in (secret.get("data") or {}).items()}
     receiver = _parse(values, f"Secret {SECRET}")
     # The request uses this same parsed URL, so it cannot reach another host than the one that is checked.
@@ -75,8 +77,8 @@ class Sender:
 
     def __init__(self, clock: Clock, interval_s: float) -> None:
         self._clock = clock
-        # The interval between notices caps the pace, so that pacing cannot slow down a shorter interval.
         self._pace_ms = min(PACE_S, interval_s) * 1_000
+        """The gap between two requests to one receiver. It never exceeds the configured interval between notices."""
         self._next_turn_ms: dict[URL, float] = {}
         self._paused_until_ms: dict[URL, float] = {}
 

@@ -48,7 +48,7 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
     Brokers get a new default image a few at a time. One that cannot be reconciled is marked with `set_blocked`, so
     that the others do not wait for it.
     """
-    with kube.broker_lane():
+    with kube.broker_lane():  # Use the API threads that are reserved for Brokers, which other kinds cannot fill.
         resource = await observe.resource(ctx.kube, key)
         if resource is None:
             await handle_deleted(ctx, key.namespace)
@@ -89,7 +89,7 @@ async def handle_deleted(ctx: Context, namespace: str) -> None:
 
 
 async def _write(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> None:
-    """Add the upgrade records and the top-level reason to a status, and write it if it has changed."""
+    """Add the fields `upgrade`, `imageChanges` and `reason` to a status, and write it if it has changed."""
     status = broker_status.with_reason(ctx.upgrades.with_records(resource, status))
     if not definition.same(status, resource.status, times=True):
         await ctx.write_status(resource, status)
@@ -98,7 +98,7 @@ async def _write(ctx: Context, resource: model.Resource, status: dict[str, Any])
 def _effective(ctx: Context, spec: model.BrokerSpec) -> EffectiveBroker:
     """Return the spec with the operator's defaults applied."""
     settings = ctx.settings
-    operator_namespace, _, _ = settings.manager.partition("/")
+    operator_namespace, _, _ = settings.manager.partition("/")  # The format is NAMESPACE/RELEASE.
     return model.effective(spec, settings.broker_defaults, settings.broker_image, operator_namespace)
 
 
@@ -112,16 +112,18 @@ class _Reconciliation:
         self._namespace = resource.key.namespace
         self._stalled: Verdict | None = None
         self._rotating = False
+        """Whether the broker has yet to load a new token."""
         self._previous_upgrade_reason = conditions.reason_of(resource.status, Condition.UP_TO_DATE)
         self._connection_error = ""
         self._restore_held_at_ms = 0
+        """When a restore from a backup paused the broker, or 0 if it is not paused."""
         # Generate the tokens once, so that all passes use the same ones.
         self._fresh = t.NewTokens(secrets.token_urlsafe(32), secrets.token_urlsafe(32))
 
     async def run(self) -> None:
         """Bring the Broker's objects in line with its spec, then report the result in its status."""
         observed = None
-        step = None  # The image to use and the state of its upgrade. Only the first pass decides this.
+        upgrade = None  # The image to use and the state of its upgrade. Only the first pass decides this.
         acted = False
         # Each pass reads the objects and changes them. The loop ends early when a pass changes nothing.
         for _ in range(MAX_PASSES):
@@ -129,31 +131,36 @@ class _Reconciliation:
             if (blocker := plan.blocked(observed)) is not None:
                 await self._report_blocked(blocker)
                 return
-            if step is None:
-                step = await self._choose_image(observed)
+            if upgrade is None:
+                upgrade = await self._choose_image(observed)
                 # Choosing the image may have written the Broker's status.
                 observed = msgspec.structs.replace(observed, broker=self._resource)
-            if step.is_backing_up and image_changes.has_backup_location(observed, self._broker.spec):
-                # Edits wait too, because a restart would end the backup, and they may need the new image.
+            # Change nothing during the backup that precedes a new image, because a restart would end it, and an edit
+            # may need that image. The exception is a pod that must first be given the backup's location.
+            if upgrade.is_backing_up and image_changes.has_backup_location(observed, self._broker.spec):
                 break
+            # Before the first change, have the running broker check `spec.backup`, so that a new pod can start with it.
             if not acted and await self._rejects_backup_settings(observed):
-                if step.is_backing_up:
+                if upgrade.is_backing_up:
                     self._ctx.upgrades.backups.fail(self._namespace, "the previous image rejects spec.backup")
                 break
             acted = await self._act(observed)
             if not acted:
                 break
         assert observed is not None
-        assert step is not None
-        # The rest finds out how the broker is doing, for the status.
+        assert upgrade is not None
+        await self._report(observed, upgrade, acted=acted)
+
+    async def _report(self, observed: plan.Observed, upgrade: Step, *, acted: bool) -> None:
+        """Find out how the broker is doing, and write its status. `acted` is whether the last pass changed objects."""
         self._ctx.upgrades.note_image(self._namespace, image_changes.current_image(observed))
         self._detect_stall(observed)
         await self._retry_pod_creation(observed)
         version = await self._fetch_version() if observed.serves else ""
         self._check_dashboard_options(version)
-        awaited = self._replace_stall_with_upgrade_wait()
-        if not awaited and step.is_backing_up:
-            awaited = step.condition.message
+        wait_message = self._replace_stall_with_upgrade_wait()
+        if not wait_message and upgrade.is_backing_up:
+            wait_message = upgrade.condition.message
         storage = await self._fetch_storage() if version and self._broker.spec.backup is not None else None
         reports = await replicas.reports(observed.replicas) if observed.deployment else ()
         outcome = Outcome(
@@ -165,8 +172,8 @@ class _Reconciliation:
             self._connection_error,
             reports,
             self._restore_held_at_ms,
-            step.condition,
-            awaited,
+            up_to_date=upgrade.condition,
+            awaited=wait_message,
         )
         now = self._ctx.clock.wall_ms()
         await self._finish(observed, broker_status.status(observed, self._broker, outcome, now), outcome)
@@ -174,13 +181,15 @@ class _Reconciliation:
     async def _choose_image(self, observed: plan.Observed) -> Step:
         """Advance the Broker's upgrade, and put the image that it should have now into `self._broker`.
 
-        Brokers take turns to get a new default image. A turn succeeds when the restarted broker responds.
+        Brokers take turns to get a new default image. A turn succeeds when the restarted broker responds, so this
+        polls the Broker during its turn, and during the backup that precedes a change of image.
         """
         ctx = self._ctx
         is_running = False
         if ctx.upgrades.awaits_result(self._namespace) and observed.is_rolled_out:
             is_running = bool(await self._fetch_version())
-            ctx.remember(self._resource)  # Resources must see the new features as soon as the turn ends.
+            # That call also fetched the new version's features. Cache them for the resources that wait for the upgrade.
+            ctx.remember(self._resource)
         step = ctx.upgrades.advance(observed, self._broker.spec, is_running=is_running)
         self._broker = _effective(ctx, msgspec.structs.replace(self._broker.spec, image=step.image))
         if step.is_backing_up or ctx.upgrades.is_in_turn(self._namespace):
@@ -189,17 +198,19 @@ class _Reconciliation:
         return step
 
     async def _save_upgrade(self, step: Step) -> None:
-        """Write the upgrade's progress to the status before acting on it, so that it survives a restart of the operator."""
+        """Write the upgrade's progress to the status before acting on it, so that it survives an operator restart."""
         ctx = self._ctx
         before = self._resource
         is_already_saved = ctx.upgrades.with_records(before, dict(before.status)) == before.status
         if is_already_saved:
             return
+        # `seen=False` leaves observedGeneration unchanged, because the spec has not been acted on yet.
         status = view.with_conditions(before, (step.condition,), ctx.clock.wall_ms(), seen=False)
         status = ctx.upgrades.with_records(before, status)
         await ctx.write_status(before, status)
         self._resource = msgspec.structs.replace(before, status=status)
-        # An outdated CRD drops the fields that it does not declare, so each reconciliation would repeat the Events.
+        # An outdated CRD drops the status fields that it does not declare. The progress would then look new at each
+        # reconciliation, and its Events would be repeated.
         if not ctx.statuses.undeclared(model.BROKER):
             await broker_events.post_upgrade(ctx.events, before, status, has_backups=bool(self._broker.spec.backup))
 
@@ -399,7 +410,7 @@ class _Reconciliation:
             await _write(self._ctx, self._resource, broker_status.stalled(self._resource, verdict, now))
             return
         self._requeue_with_backoff(DELETION_RECHECK_S)
-        # The pod keeps serving while its StatefulSet is recreated for a volume expansion.
+        # A ready Broker keeps its status. That happens when a volume expansion recreates the StatefulSet but not the pod.
         if view.broker_view(self._resource, None).state is not BrokerState.READY:
             await _write(self._ctx, self._resource, broker_status.provisioning(self._resource, blocker.message, now))
 
@@ -413,20 +424,25 @@ class _Reconciliation:
             self._ctx.queue.add(model.Key(RESYNC, self._namespace, ""))
         if conditions.reason_of(status, Condition.READY) == Reason.MIGRATING:
             self._ctx.queue.add(self._resource.key, MIGRATION_POLL_S)
-        has_no_leader = observed.serves and outcome.reports and "leader" not in status
-        is_retrying = conditions.reason_of(status, Condition.STALLED) in _RETRIED_STALLS
-        is_unreachable = observed.serves and not outcome.version
-        if outcome.acted or is_unreachable or has_no_leader or is_retrying:
+        has_ready_pod = observed.serves
+        # Only the replicas of a Broker on PostgreSQL send reports, and elect a leader.
+        has_no_leader = has_ready_pod and outcome.reports and "leader" not in status
+        awaits_outside_fix = conditions.reason_of(status, Condition.STALLED) in _RETRIED_STALLS
+        is_unreachable = has_ready_pod and not outcome.version
+        has_changed_objects = outcome.acted
+        if has_changed_objects or is_unreachable or has_no_leader or awaits_outside_fix:
             # Back off, because another controller that undoes our changes could cause a constant stream of writes.
             self._requeue_with_backoff(self._ctx.settings.poll_seconds)
             return
         self._ctx.broker_backoff.forget(self._namespace)
-        # Pods, claims and Events are not watched, so poll for the cause while a starting pod is not ready.
-        is_starting = not observed.serves and conditions.is_true(status, Condition.RECONCILING)
+        # Poll in the remaining cases, because the operator does not watch pods, claims, Events or the broker's own state.
+        is_starting = not has_ready_pod and conditions.is_true(status, Condition.RECONCILING)
         is_changing = conditions.reason_of(status, Condition.RECONCILING) in (Reason.MIGRATING, Reason.ROLLING_OUT)
-        is_waiting = outcome.rotating or outcome.restore_held_at_ms
+        awaits_new_token = outcome.rotating
+        is_paused_by_restore = outcome.restore_held_at_ms != 0
+        is_in_progress = is_starting or is_changing or awaits_new_token or is_paused_by_restore
         # A leader hands over some time after its pod is deleted, without any change to the Deployment.
-        if is_waiting or is_starting or is_changing or any(map(pods.is_deleting, observed.replicas)):
+        if is_in_progress or any(map(pods.is_deleting, observed.replicas)):
             self._ctx.queue.add(self._resource.key, self._ctx.settings.poll_seconds)
 
     def _requeue_with_backoff(self, first_s: float) -> None:

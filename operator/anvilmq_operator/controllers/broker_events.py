@@ -56,10 +56,11 @@ async def post_upgrade(events: Events, broker: model.Resource, status: Mapping[s
     change = next(iter(status.get("imageChanges", ())), None)  # The newest change is first.
     if change is None or not has_backups:
         return
+    # "applied" means that the workload has the new image, so the backup ended earlier and has had its Event.
     is_already_reported = "applied" in change or change in broker.status.get("imageChanges", ())
     if is_already_reported:
         return
-    # A change has neither of these keys while its backup is in progress.
+    # "backup" names the finished backup, and "message" says why there is none. A backup in progress has neither.
     if "backup" in change:
         await events.post(broker, "BackedUp", f"made the backup {change['backup']} before changing the image")
     elif "message" in change:

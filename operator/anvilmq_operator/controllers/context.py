@@ -61,6 +61,7 @@ class Context:
         self.statuses = StatusWriter(api, clock)
         self.registry = Registry()
         self.run_line = RunLine(api, self.registry, self._queue_now)
+        """Keeps the FlowRuns that compete for a concurrency slot in order until they are submitted."""
         self.managed_pools = ManagedPools(settings, api, brokers, self.registry, clock, self.events)
         self.notices = Notices(settings, api, brokers, clock, telemetry)
         self.upgrades = Upgrades(settings, brokers, self.registry, clock, self._queue_now)
@@ -68,6 +69,7 @@ class Context:
         self.expansion_rejected: dict[str, ExpansionBackoff] = {}
         """The most recent rejected volume expansion in each namespace."""
         self._checked_ms: dict[str, float] = {}
+        """When the API server was last asked for each namespace's Broker."""
         self._lookup_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._resync_backoff = Backoff()
         self.broker_backoff = Backoff()
@@ -82,7 +84,7 @@ class Context:
         key = resource.key
         self.notices.observe(resource)
         if key.kind == model.FLOW_RUN:
-            self.run_line.observe(resource)
+            self.run_line.observe(resource)  # This keeps the runs that compete for a concurrency slot in order.
         elif key.kind == model.BROKER:
             self.upgrades.observe(resource)
         before = self.registry.brokers.get(key.namespace)
@@ -94,11 +96,13 @@ class Context:
             return
         # The resource is a Broker.
         after = self.registry.brokers[key.namespace]
+        # Templates and schedulers show a warning while the broker is too old to count their failed runs for notices.
         for kind in _NOTICE_FEATURES:
-            was_missing = before is not None and self.misses_failed_runs(kind, before)
-            if self.misses_failed_runs(kind, after) != was_missing:
+            had_warning = before is not None and self.misses_failed_runs(kind, before)
+            needs_warning = self.misses_failed_runs(kind, after)
+            if needs_warning != had_warning:
                 for entry in self.registry.of(key.namespace, kind):
-                    self.queue.add(entry.key)  # Its warning about notices has changed.
+                    self.queue.add(entry.key)
         previous_state = before.state if before else BrokerState.MISSING
         if after.state is not previous_state:
             # Recheck the namespace's other resources. They are sent to the broker if it became ready, and are otherwise
@@ -113,23 +117,26 @@ class Context:
         return self.notices.is_enabled and broker.lacks(_NOTICE_FEATURES[kind]) and not broker.awaits_upgrade
 
     def queue_dependents(self, template: model.Key) -> None:
-        """Queue the resources that a change of the template can affect."""
+        """Queue a changed template's schedulers and unstarted FlowRuns, and the templates that nest it."""
         users = self.registry.dependents_of(template.namespace, template.name)
         outer_templates = self.registry.outer_templates(template.namespace, template.name)
         for key in (*users, *outer_templates):
-            self.registry.sent.discard(key)  # The broker must check it against the template again.
+            self.registry.sent.discard(key)  # Send it again, so that the broker checks it against the new template.
             self.queue.add(key)
         for outer in outer_templates:
             for key in self.registry.dependents_of(outer.namespace, outer.name):
                 if key.kind == model.FLOW_RUN:
-                    self.queue.add(key)  # It may be waiting for this template to be applied.
+                    self.queue.add(key)  # A run of an outer template does not start until the nested ones are applied.
 
     def _queue_now(self, key: model.Key) -> None:
         """Queue a key. Unlike `self.queue.add`, this can be passed as a callback before `queue` is assigned."""
         self.queue.add(key)
 
     async def broker(self, namespace: str) -> BrokerView:
-        """Return the namespace's Broker. Confirm a cache miss with the API server at most every 5 seconds."""
+        """Return a view of the namespace's Broker, which also says whether it is being upgraded or is about to be.
+
+        A cache miss is confirmed with the API server, at most every 5 seconds.
+        """
         known = await self._find_broker(namespace)
         return msgspec.structs.replace(known, awaits_upgrade=self.upgrades.is_coming(namespace))
 
@@ -143,7 +150,7 @@ class Context:
             # The default makes a namespace's first lookup due at once.
             checked_ms = self._checked_ms.get(namespace, -BROKER_LOOKUP_INTERVAL_MS)
             if now - checked_ms >= BROKER_LOOKUP_INTERVAL_MS:
-                with kube.broker_lane():
+                with kube.broker_lane():  # Use the API threads that are reserved for Brokers.
                     resource = await observe.resource(self.kube, broker_key(namespace))
                 self._checked_ms[namespace] = now
                 if resource is None:
@@ -153,7 +160,10 @@ class Context:
             return self.registry.brokers[namespace]
 
     async def template(self, namespace: str, name: str) -> TemplateView:
-        """Return the FlowTemplate, reading it from the API server on a cache miss."""
+        """Return a view of the FlowTemplate, reading it from the API server on a cache miss.
+
+        A cached view also names a nested template that is still being applied, if any, so that new runs wait for it.
+        """
         known = self.registry.templates.get((namespace, name))
         if known is not None and known.exists:
             return msgspec.structs.replace(known, applying_nested=self.registry.find_applying_nested(namespace, name))

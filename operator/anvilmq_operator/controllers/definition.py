@@ -100,11 +100,14 @@ async def delete_or_release(ctx: Context, key: model.Key, name: str, owner: type
 
 
 async def _send(kind: Kind) -> dict[str, Any] | None:
-    """Send the definition and return the new status, or None to leave the status unchanged."""
+    """Send the definition to the broker, and return the new status, or None to leave the status unchanged.
+
+    `registry.sent` holds the definitions that the broker has checked against the current templates. This one joins it
+    unless the call raises or returns None, so that an attempt without an outcome is repeated.
+    """
     key = kind.resource.key
     sent = kind.ctx.registry.sent
-    # Mark it as sent before the call. If a template that it uses changes meanwhile, `queue_dependents` removes the
-    # mark, and the definition is sent again.
+    # Add the key before the call. If a template changes meanwhile, `queue_dependents` removes it, and it is sent again.
     sent.add(key)
     status = None
     try:
@@ -116,7 +119,7 @@ async def _send(kind: Kind) -> dict[str, Any] | None:
 
 
 async def _upsert(kind: Kind) -> dict[str, Any] | None:
-    """Validate a definition's handlers, store it in the broker, and give the handlers to the runner.
+    """Validate a definition's pod and HTTP handlers, store it in the broker, and give the handlers to the runner.
 
     Return the resulting status, whether it reports success or failure, or None to leave the status unchanged.
     """
@@ -127,7 +130,7 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
         invalid, denial = await ctx.managed_pools.check(resource)
         if invalid is not None:
             return _rejected(kind, invalid)
-        if denial:
+        if denial:  # An admission policy refused a dry run of a pod. The policy can change, so only warn.
             await ctx.events.post(resource, Reason.REQUEST_DENIED, denial, warning=True)
         if resource.adopts:
             await _release_from_other_namespace(ctx, resource)
@@ -146,6 +149,7 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
     ctx.registry.rejected.pop(resource.key, None)
     if (problem := await _publish_handlers(ctx, resource)) is not None:
         return plan.failed(resource, problem, now)
+    # A hazard is a problem that threatens a scheduler's next run, such as a refused pod. The status reports it.
     return plan.applied(resource, ctx.registry.with_hazard(resource.key, stored), ctx.clock.wall_ms())
 
 
@@ -187,11 +191,13 @@ def _rejected(kind: Kind, verdict: Verdict) -> dict[str, Any] | None:
     ctx = kind.ctx
     resource = kind.resource
     now = ctx.clock.wall_ms()
-    if verdict.is_final:
+    needs_user_action = verdict.is_final
+    if needs_user_action:
+        # If only an edit of this very resource can help, remember the rejection, so that resyncs do not send it again.
         if plan.is_lasting(resource, verdict):
-            # Remember the rejection, so that resyncs do not repeat the same request.
             ctx.registry.rejected[resource.key] = plan.rejection(resource, kind.broker)
         return plan.failed(resource, verdict, now)
+    # The failure is temporary, as when the broker is down.
     if verdict.reason in kind.resync_reasons:
         # Schedule one retry for the whole namespace instead of one per waiting resource.
         ctx.retry_resync(resource.key.namespace)

@@ -146,10 +146,10 @@ class FlowPoller:
     async def _fetch_steps(
         self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float, *, in_turn: bool
     ) -> None:
-        """Refresh the cached steps of a graph, unless they are recent and the flow's counts have not changed.
+        """Refresh the cached steps of a flow, unless they are recent and its job counts have not changed.
 
-        One poll inspects a limited number of flows, and `in_turn` says whether this is one of them. A finished flow
-        is fetched regardless.
+        Only a graph has steps, so a plain tree of jobs is skipped. One poll inspects a limited number of flows, and
+        `in_turn` says whether this is one of them. A finished flow is fetched regardless.
         """
         if summary is None or not summary.is_graph:
             return
@@ -166,9 +166,10 @@ class FlowPoller:
         except errors.NotFound:
             return
         latest = steps.statuses(flow.root)
+        # The steps count as reported if they were already passed on for the FlowRun's status, and have not changed.
         is_reported = bool(known and known.is_reported and known.steps == latest)
-        slot_wait = steps.awaited_slot(flow.root, partial(self._name_of_run, entry.key.namespace))
-        self._graphs[entry.key] = _Graph(flow.counts, now, latest, warnings, slot_wait, is_reported)
+        slot_wait_message = steps.awaited_slot(flow.root, partial(self._name_of_run, entry.key.namespace))
+        self._graphs[entry.key] = _Graph(flow.counts, now, latest, warnings, slot_wait_message, is_reported)
 
     def _name_of_run(self, namespace: str, flow_id: str) -> str:
         """Return "FlowRun NAME" for the FlowRun that started a flow, or "" if there is none."""

@@ -78,8 +78,9 @@ class ManagedPools:
     async def _check(self, key: model.Key, handlers: list[Manifest]) -> tuple[Verdict | None, str]:
         """Validate the URLs of HTTP handlers, and create each handler's pod as a dry run. Raises KubeError.
 
-        Return a verdict and "" if a handler is invalid. Otherwise, return None and the message of an admission denial,
-        which is "" if there was none. A denial does not make the handler invalid, because the policy can change.
+        Returns:
+            `(verdict, "")` if a handler is invalid, `(None, message)` if an admission policy refused a pod, and
+            `(None, "")` otherwise. A refusal does not make the handler invalid, because the policy can change.
         """
         denial = ""  # The cluster refused a pod as the user wrote it.
         warning = ""  # It refused a pod with made-up values for its references, so real pods may still be accepted.
@@ -97,7 +98,7 @@ class ManagedPools:
                     continue
                 sample = attempt.sample_pod(Pool(key.namespace, MANAGED_POOL, uid=""), handler)
                 if (volume := handler.workspace) is not None:
-                    # Without a size, an outer template chooses the access mode.
+                    # A workspace without a size comes from a template that nests this one, and so may be shared.
                     is_shared = volume.access_mode == workspace.SHARED or not volume.size
                     workspace.mount(sample, "sample", volume.mount_path, is_shared=is_shared)
                 await self._kube.create("Pod", sample, dry_run=True)
@@ -186,10 +187,11 @@ class ManagedPools:
         return await self._write(namespace, changes, existing)
 
     async def _repeat_dry_runs(self, namespace: str, handlers: list[Manifest]) -> None:
-        """Check the pods of applied resources again if they were denied, or if their last check is old."""
+        """Repeat the dry run of each applied resource's pods if the cluster denied the last one, or if that is old."""
         by_uid = defaultdict(list)
         for item in handlers:
-            if PLACEHOLDER not in item["name"]:
+            can_run = PLACEHOLDER not in item["name"]  # A placeholder handler only keeps its queue in the pool.
+            if can_run:
                 by_uid[item["owner"]["uid"]].append(item)
         for entry in self._registry.of(namespace, *OWNER_KINDS):
             dry_run = self._registry.dry_run(entry.key)
@@ -214,11 +216,12 @@ class ManagedPools:
                 raise PoolTaken(f"WorkerPool {MANAGED_POOL} does not belong to the operator; rename it")
             return []
         before = _owned_handlers(live)
-        # This stays on once it is set, because runs can remain pinned after their template has changed its policy.
+        # A template can pin each run to the handlers that it started with, which the runner reads from a
+        # ControllerRevision. The flag stays on, because such runs can outlive a change of the template's policy.
         reads_revisions = bool(live and live["spec"].get("readsRevisions")) or any(
             entry.pins_runs for entry in self._registry.of(namespace, model.FLOW_TEMPLATE)
         )
-        # A runner that can call Kubernetes deals with the jobs of a removed step itself, while it serves their queue.
+        # The runner can call the Kubernetes API only if it reads revisions or creates pods.
         has_kube_access = reads_revisions or any("pod" in item for item in before)
         handlers = await self._merge(namespace, before, changes, existing, has_kube_access=has_kube_access)
         # Cancel before writing the pool, so that the next sync repeats the cancellation if the operator crashes.
@@ -231,12 +234,13 @@ class ManagedPools:
         manifest = self._render(namespace, handlers)
         if reads_revisions:
             manifest["spec"]["readsRevisions"] = True
-        # Track which resources the pool is known to match. With `existing`, `changes` has all of them.
-        matched = self._matched(namespace, live) if existing is None else set()
+        # Record which resources have their current handlers in the pool, so that `sync` can skip a rebuild. A rebuild,
+        # which passes `existing`, has every applied resource in `changes` and so starts the record afresh.
+        already_current = self._matched(namespace, live) if existing is None else set()
         if live is None or handlers != before or drift.differs(manifest, live):
             live = await self._kube.apply(manifest)
             self._registry.remember(model.resource(model.WORKER_POOL, live))
-        self._written[namespace] = (_version(live), matched | changes.keys())
+        self._written[namespace] = (_version(live), already_current | changes.keys())
         return handlers
 
     async def _merge(
@@ -250,7 +254,10 @@ class ManagedPools:
     ) -> list[Manifest]:
         """Return the pool's handlers with those of each resource in `changes` replaced.
 
-        If `existing` is given, any other handler stays only if its owner's UID or its own name is in that set.
+        Args:
+            existing: If it is given, any other handler stays only if its owner's UID or its own name is in this set.
+                The name matters for a resource that was restored from a backup, and so has a new UID.
+            has_kube_access: Whether the runner can call Kubernetes, and so read a template's earlier revisions.
         """
         handlers = []
         for item in before:
@@ -262,7 +269,7 @@ class ManagedPools:
         for (kind, name), current in changes.items():
             handlers += current
             if has_kube_access and kind == model.FLOW_TEMPLATE:
-                # The template's active runs may still need handlers that the edit has removed.
+                # Active runs may still use removed handlers. Placeholders, which never run, keep the runner's access.
                 handlers += await self._placeholders(namespace, name, before, current)
         return handlers
 
@@ -271,8 +278,8 @@ class ManagedPools:
     ) -> list[Manifest]:
         """Cancel the jobs of the handlers that are in `before` but not in `handlers`.
 
-        Return a placeholder handler for each queue whose cancellation is unfinished. It never runs, but its presence
-        in the pool makes the next sync try again, even after a restart of the operator.
+        Return a placeholder for each queue whose cancellation is unfinished. That is a renamed handler that never runs.
+        Its presence in the pool makes the next sync try again, even after a restart of the operator.
         """
         names = {item["name"] for item in handlers}
         # Each handler has exactly one queue, which it shares only with the other handlers of its resource.
@@ -286,7 +293,8 @@ class ManagedPools:
             if not is_done:
                 owner = item["owner"]
                 placeholders.append(item | {"name": f"{owner['name']}{PLACEHOLDER}removed-{owner['kind'].lower()}"})
-        # In a queue that is still served, a runner that can call Kubernetes deals with a removed step's jobs itself.
+        # The other removed handlers are single steps of a template. A runner that can call Kubernetes runs their jobs
+        # from an earlier revision of the template, or fails them. Any other runner cannot, so cancel them here.
         if not has_kube_access:
             for item in removed:
                 if item["queues"][0] in queues:
@@ -298,12 +306,13 @@ class ManagedPools:
     ) -> list[Manifest]:
         """Return renamed copies of a template's old handlers, so that the runner can finish the template's active runs.
 
-        The runner's permissions and mounted Secrets follow from its handlers. One copy is kept for each such need that
-        the `current` handlers no longer have. The copies never run.
+        The runner gets only the access that the pool's handlers need, such as permission to create pods, or a mounted
+        Secret. One copy is kept for each kind of access that the `current` handlers do not need. The copies never run.
         """
         queue, _ = inline.step_target(template, step="")  # All of a template's steps share this queue.
         covered = set(map(_needs, current))
-        old = {_needs(item): item for item in before if item["queues"] == [queue] and _needs(item) not in covered}
+        previous = [item for item in before if item["queues"] == [queue]]
+        old = {_needs(item): item for item in previous if _needs(item) not in covered}
         # No copy is needed if the template has no active runs. If the broker cannot say, assume that it has some.
         with contextlib.suppress(errors.AnvilError):
             if old and not (await self._brokers.template(namespace, template)).HasField("runs"):

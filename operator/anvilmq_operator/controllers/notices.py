@@ -99,11 +99,12 @@ class Notices:
             state.resources[key] = followed
         followed.subject = replace(followed.subject, reading=notice_subjects.read(resource))
         if followed.record.count is None and not followed.subject.reading.has_finished_runs:
-            _set_failure_baseline(followed, 0)  # No run has finished yet, so every failure will be new.
+            # A notice counts the failed runs above a baseline. No run has finished yet, so every failure will be new.
+            _set_failure_baseline(followed, 0)
         self._update_pending(state, followed)
 
     def observe_runs(self, key: model.Key, definition: system_service_pb2.Definition) -> None:
-        """Record the broker's count of the failed runs of a scheduler or template."""
+        """Record the broker's counts of the failed runs of a scheduler or template, and update its pending notices."""
         state = self._namespaces.get(key.namespace)
         followed = state.find(key, definition.owner.uid) if state else None
         if state is None or followed is None:
@@ -111,7 +112,8 @@ class Notices:
         followed.subject = notice_subjects.with_failures(followed.subject, definition)
         self._update_pending(state, followed)
         if (key, Topic.FAILED_RUNS) not in state.pending:
-            # There is nothing to report, so the next notice counts only the failures after this point.
+            # This topic covers `other_failure`: a scheduler's backfills, or a template's direct runs. There is nothing
+            # to report, so the next notice counts only the failures after this point.
             failure = followed.subject.other_failure
             _set_failure_baseline(followed, failure.count if failure else 0)
 
@@ -138,7 +140,10 @@ class Notices:
                 }
 
     async def send(self, namespace: str) -> None:
-        """Send one notice with all of a namespace's changes, if it has any and a request is due."""
+        """Send one notice with all of a namespace's changes, and save what was reported in the resources' statuses.
+
+        This does nothing until the interval since the namespace's last attempt has passed.
+        """
         state = self._namespaces[namespace]
         if self._clock.monotonic_ms() < state.next_request_ms:
             return
@@ -152,7 +157,8 @@ class Notices:
         if state.pending:
             await self._deliver(namespace, state)
         elif state.refusals or not state.resources:
-            self._set_error(namespace, state, error="")  # Nothing is left to send, so clear any earlier failure.
+            # Nothing is left to send, so clear the error of a failed attempt, or of a namespace that is now empty.
+            self._set_error(namespace, state, error="")
         await self._save(state)
         if not (state.resources or state.pending):
             del self._namespaces[namespace]
@@ -160,7 +166,8 @@ class Notices:
     async def _find_stuck_runs(self, namespace: str, state: _Namespace) -> None:
         """Ask a healthy broker which templates and FlowRuns have a stuck run, at most once per notice interval.
 
-        Schedulers are left out, because their conditions already report stuck runs.
+        A run is stuck if one of its jobs has no worker, or its worker reports no progress. The answer is stored in each
+        resource's `subject`. Schedulers are left out, because their conditions already report stuck runs.
         """
         broker = state.resources.get(_broker_key(namespace))
         is_up = broker is not None and broker.subject.reading.health is Health.HEALTHY
@@ -170,6 +177,7 @@ class Notices:
         owners = [one for key, one in state.resources.items() if key.kind in (model.FLOW_RUN, model.FLOW_TEMPLATE)]
         if not owners:
             return
+        # Only a FlowRun that has started has a flow ID.
         flow_runs = {one.subject.reading.flow_id: one.subject.key for one in owners if one.subject.reading.flow_id}
         try:
             stuck_runs = await notice_runs.find_stuck(self._brokers, namespace, flow_runs)
@@ -191,6 +199,7 @@ class Notices:
             settle_ms=self._settings.notice_settle_seconds * 1_000,
             repeat_ms=self._settings.notice_repeat_seconds * 1_000,
         )
+        # Some changes only update the record of what was reported, such as another failure of a failing scheduler.
         followed.record = plan.updated_silently(subject, followed.record, situation)
         for topic in Topic:
             if not self.is_enabled and topic is not Topic.TEST:
@@ -219,6 +228,7 @@ class Notices:
                 error = _NO_RECEIVER
         except receivers.Refused as refusal:
             error = str(refusal)
+        # Any other error means that a receiver may be configured, but its Secret is unreadable or invalid.
         state.lacks_receiver = receiver is None and error in ("", _NO_RECEIVER)
         self._set_error(namespace, state, error)
         # The interval doubles with each consecutive failure after the first.
@@ -229,7 +239,7 @@ class Notices:
         for change in changes:
             subject = change.subject
             followed = state.find(subject.key, subject.uid)
-            # Whatever changed during the request stays pending, or is found by examining the resource again.
+            # The resource may have changed during the post, so remove the pending change only if it is the one sent.
             latest = state.pending.get((subject.key, change.topic))
             if latest is not None and (latest.reason, latest.at_ms) == (change.reason, change.at_ms):
                 del state.pending[subject.key, change.topic]
@@ -253,9 +263,9 @@ class Notices:
         self._telemetry.notices.labels("sent").inc()
 
     def _set_error(self, namespace: str, state: _Namespace, error: str) -> None:
-        """Record a failure to send in the metrics, the log and the Broker's record. An empty `error` clears it."""
+        """Show a failure to send in the metrics, the log and the Broker's status. An empty `error` clears it."""
         state.refusals = state.refusals + 1 if error else 0
-        # This is set even without an error, because removing a series that does not exist can raise KeyError.
+        # Create the gauge's series even without an error, because `remove` below can raise KeyError if it is missing.
         self._telemetry.notices_failing.labels(namespace).set(1)
         if error:
             self._telemetry.notices.labels("refused").inc()
@@ -267,9 +277,13 @@ class Notices:
             broker.record = replace(broker.record, error=error)
 
     async def _save(self, state: _Namespace) -> None:
-        """Write each changed record to its resource's `status.notice`. After a temporary error, the rest wait."""
+        """Save what has been reported about each resource in its `status.notice`, if that record has changed.
+
+        A temporary API error leaves the remaining records for the next call. A permanent one skips that record.
+        """
         unsaved = [followed for followed in state.resources.values() if followed.record != followed.saved]
-        # Records without problems go first. If a recovery were lost, the problem's return would look already reported.
+        # Save the records without problems first. If the operator restarts before a recovery is saved, the status still
+        # lists the old problem as reported, and its next occurrence gets no notice.
         for followed in sorted(unsaved, key=lambda one: bool(one.record.reasons)):
             key = followed.subject.key
             record = followed.record
@@ -286,9 +300,9 @@ class Notices:
 
 
 def _set_failure_baseline(followed: _Followed, count: int) -> None:
-    """Set the number of failed runs that the next notice leaves out of its count.
+    """Set the broker's total of failed runs so far, so that the next notice counts only the failures after them.
 
-    `saved` gets the number too, so that this change alone does not cause a write of the status.
+    The status is written whenever `record` differs from `saved`. Both get the number, so this alone causes no write.
     """
     followed.record = replace(followed.record, count=count)
     followed.saved = replace(followed.saved, count=count)

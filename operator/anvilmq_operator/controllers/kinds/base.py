@@ -43,7 +43,10 @@ class Kind(ABC):
         return status
 
     def verdict(self, error: errors.AnvilError) -> Verdict:
-        """Convert a broker's error to a condition's reason and message, with fields named as in the manifest."""
+        """Convert a broker's error to a condition's reason and message, with fields named as in the manifest.
+
+        If the broker is too old but is about to be upgraded, the result is a wait for that upgrade instead.
+        """
         verdict = view.unless_upgrading(verdicts.from_error(error), self.broker)
         return Verdict(verdict.reason, self.with_manifest_fields(verdict.message))
 

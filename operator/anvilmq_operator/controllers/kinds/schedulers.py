@@ -55,9 +55,11 @@ class SchedulerKind(Kind):
         resource = self.resource
         now = self.ctx.clock.wall_ms()
         if self.broker.state is not view.BrokerState.READY:
+            # The broker cannot report on the runs, so show the outage and any overdue run instead.
             if plan.is_applied(resource):
                 return plan.during_outage(resource, self.broker, status or dict(resource.status), now)
         elif status is not None:
+            # Add the schedule's description and warnings, or after a rejected edit, report on the previous version.
             return await _describe_or_fall_back(self.ctx, resource, self.broker, status)
         elif stored is not None and stored.uid == resource.uid and self._entry and self._entry.is_stalled:
             # The latest edit was rejected, but the broker still has a copy, whose runs must be reported.
@@ -91,9 +93,10 @@ async def _describe(
         own_warnings.append(warning)
     if ctx.misses_failed_runs(model.JOB_SCHEDULER, broker):
         own_warnings.append(_NO_NOTICES)
-    # A status with warnings never counts as current, because those about daylight saving time expire.
-    is_current = plan.is_applied(resource) and "description" in status and "warnings" not in status and not own_warnings
-    # An outdated CRD may not declare the field, in which case it cannot be stored.
+    # Warnings are always refreshed, because one about a daylight saving change expires without any edit.
+    has_warnings = "warnings" in status or bool(own_warnings)
+    is_current = plan.is_applied(resource) and "description" in status and not has_warnings
+    # There is also no point in asking the broker if the CRD is outdated and would drop the description.
     if is_current or "description" in ctx.statuses.undeclared(resource.key.kind):
         return status
     schedule = definitions.scheduler_request(resource, ctx.settings.manager).scheduler.spec.schedule

@@ -37,7 +37,10 @@ class TemplateKind(Kind):
         self._had_pool = ctx.managed_pools.is_used(self.namespace)
 
     async def upsert(self) -> tuple[Stored, types_pb2.UpsertOutcome]:
-        """Save the template's handlers as a revision, send it to the broker, and return its state with any warnings."""
+        """Send the template to the broker, and return its stored state with any warnings.
+
+        Its handlers are first saved in a ControllerRevision, for the runs that stay pinned to this version of it.
+        """
         ctx = self.ctx
         resource = self.resource
         await revisions.save(ctx, resource)
@@ -48,9 +51,10 @@ class TemplateKind(Kind):
         owner = response.template.owner
         runs = response.template.runs
         try:
+            # After a cluster restore, the template has a new UID, and must take over the revisions of its old one.
             await revisions.adopt(ctx, resource, runs.outdated_spec_hashes)
         except KubeError as error:
-            # A denial is harmless unless some runs still need an older revision.
+            # Being denied access to revisions is harmless, unless some runs still need an older one.
             if runs.outdated_spec_hashes or not error.is_denied:
                 raise
         spec_warnings = [*map(self.with_manifest_fields, response.template.warnings), *self._pitfalls()]
@@ -70,6 +74,7 @@ class TemplateKind(Kind):
             outdated_runs=runs.outdated,
             uncounted_runs=runs.uncounted,
         )
+        # An active run that is not pinned to a revision picks up the edit midway.
         if is_edit and runs.unpinned:
             message = job_reasons.edit_reaches_runs(runs.unpinned)
             await ctx.events.post(resource, "ActiveRunsAffected", message, warning=True)
@@ -108,6 +113,7 @@ class TemplateKind(Kind):
         If `status` is None, start from the resource's existing status.
         """
         resource = self.resource
+        # `kubectl delete --cascade=orphan` would leave the template's revisions behind, although nothing can use them.
         await revisions.delete_if_orphaning(self.ctx, resource)
         if resource.is_paused or resource.deleting:
             return status
@@ -115,25 +121,29 @@ class TemplateKind(Kind):
         if stored is not None and stored.last_run:
             status["lastRun"] = stored.last_run
         has_run_counts = {"outdatedRuns", "uncountedRuns"} & {*status, *resource.status}
-        # Only a template with handlers has revisions to delete. The sweep also refreshes the counts of runs.
+        # The sweep deletes unused revisions, which exist only if the namespace had a managed WorkerPool for handlers.
+        # It also refreshes the status's counts of runs.
         if self._had_pool or has_run_counts:
             return await revisions.sweep(self.ctx, resource, status)
         return status
 
     def _with_current_warnings(self, status: dict[str, Any]) -> dict[str, Any]:
-        """Refresh the warnings that an edit of another template, or an upgrade of the broker, can change."""
+        """Return the status with fresh versions of the warnings that can change without an edit of this template.
+
+        They concern the workspaces and concurrency slots of nested templates, and a broker that is too old for notices.
+        """
         # An outline summarizes a template's workspace and the templates that it nests.
         outlines = self.ctx.registry.outlines[self.namespace]
-        outer = workspaces.outline(self.resource.spec)
-        current = [one[: conditions.MAX_MESSAGE] for one in workspaces.sharing_warnings(outer, outlines)]
-        current += shared_slots.warnings(outer, outlines)
+        own_outline = workspaces.outline(self.resource.spec)
+        current = [one[: conditions.MAX_MESSAGE] for one in workspaces.sharing_warnings(own_outline, outlines)]
+        current += shared_slots.warnings(own_outline, outlines)
         if self.ctx.misses_failed_runs(model.FLOW_TEMPLATE, self.broker):
             current.append(_NO_NOTICES)
         # The prefixes identify the old versions of those warnings. All other warnings are kept.
         prefixes = (workspaces.WARNING_PREFIX, shared_slots.WARNING_PREFIX, _NO_NOTICES)
         others = [one for one in status.get("warnings", ()) if not one.startswith(prefixes)]
         if definition.is_applied(self.resource):
-            # An earlier release, which knew fewer pitfalls, may have applied the template.
+            # Check the spec for likely mistakes again, in case an older operator with fewer checks applied it.
             others = list(dict.fromkeys([*others, *self._pitfalls()]))
         if not (current or others or "warnings" in status):
             return status
