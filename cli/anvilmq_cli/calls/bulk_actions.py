@@ -77,9 +77,9 @@ class Report:
         for warning in pages.result.warnings:
             self._cli.terminal.error(f"warning: {warning}")
         # Warn about each job that was not retried because its handler ran steps, such as a rollback, after the failure.
-        self.name_compensated(pages.result.compensated)
+        self.warn_of_compensated(pages.result.compensated)
 
-    def name_compensated(self, job_ids: Iterable[str]) -> None:
+    def warn_of_compensated(self, job_ids: Iterable[str]) -> None:
         """Name the jobs that a retry or redrive skips because they ran steps after their failure."""
         for job_id in job_ids:
             self._cli.terminal.error(f"warning: job {job_id} is skipped, because steps ran after its failure")

@@ -242,7 +242,7 @@ class ActionRunner:
             )
         if result.handled and dry_run:
             self._cli.terminal.error(f"warning: skipping {count_text(len(result.handled))} whose failure was handled")
-        self._report.name_compensated(result.compensated if dry_run else ())
+        self._report.warn_of_compensated(result.compensated if dry_run else ())
         self._compensated, self._handled = set(result.compensated), set(result.handled)
         return None if self._cli.printer.format is Format.NAME else result.processed
 
@@ -297,7 +297,7 @@ class ActionRunner:
             resumed_id = await find_resumed(self._admin, job_id) if find_resumed else job_id
             if resumed_id in self._compensated:
                 self._report.counts[SKIPPED] += 1
-                self._report.name_compensated([resumed_id])
+                self._report.warn_of_compensated([resumed_id])
                 return
             if resumed_id in self._handled:
                 raise errors.JobStateConflict(

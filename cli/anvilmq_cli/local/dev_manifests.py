@@ -60,10 +60,12 @@ class DevManifests:
         self._fires_schedules = fires_schedules
         with plans.as_usage_error():
             bundle = plans.read(paths, cli.terminal)
-            all_steps = steps.everything(bundle)
+            all_steps = steps.list_all(bundle)
             self._plan = plans.build(bundle, all_steps, flags)
         # Worker steps have no pod or HTTP request, so the user's own worker runs them unless --stub fakes their results.
-        self._stubbed_worker_steps = [step for step in self._plan.worker_steps if self._plan.stubs.covers(step)]
+        self._stubbed_worker_steps = [
+            step for step in self._plan.worker_steps if self._plan.stubs.matches_all_jobs(step)
+        ]
         if has_app and self._stubbed_worker_steps:
             path = self._stubbed_worker_steps[0].path
             problem = f"step {path} is run by a worker, so the app could take its job instead of the stub"

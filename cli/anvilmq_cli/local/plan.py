@@ -91,7 +91,9 @@ def build(bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags) -> Plan:
     stubs = _stubs(flags, runnable)
     # `used` has the handlers of the runnable steps, and `real` has those that stubs do not fully replace.
     used = {step.target: handlers[step.target] for step in runnable if step.target in handlers}
-    real = {step.target: used[step.target] for step in runnable if step.target in used and not stubs.covers(step)}
+    real = {
+        step.target: used[step.target] for step in runnable if step.target in used and not stubs.matches_all_jobs(step)
+    }
     volumes = _volumes(flags, used.values())
     # Even a stubbed pod must render to a manifest. A real handler also needs its Secrets and volumes on this machine.
     for defined in used.values():

@@ -142,7 +142,7 @@ def _check_workers(plan: Plan, app: Anvil | None) -> None:
             raise paused[queue_name].error(f"spec.paused: step {step.path} would never start; remove the field")
     for step in plan.worker_steps:
         assert step.target is not None
-        if plan.stubs.covers(step):
+        if plan.stubs.matches_all_jobs(step):
             continue
         if app is None or app.registry.find(*step.target) is None:
             cause = "add --app MODULE:APP" if app is None else "add its handler to the app"

@@ -75,8 +75,8 @@ class Cleaner:
             await self._cluster.wait_for(self._retire_requested, SWEEP_S)
             if not self._succeeded:
                 continue
-            # A Job is usually complete a second after its pod. `pace` lengthens the delay on a busy runner.
-            await self._cluster.clock.sleep(2 * _SETTLE_S * self._cluster.pace)
+            # A Job is usually complete a second after its pod.
+            await self._cluster.clock.sleep(2 * _SETTLE_S * self._cluster.load_factor)
             try:
                 jobs = [job for job in await self._cluster.completed_jobs() if job["name"] in self._succeeded]
                 obsolete = await self._apply_to_each(self._needs_cleanup, jobs)
@@ -99,7 +99,7 @@ class Cleaner:
                 await self._sweep_all(await self._cluster.jobs(self._cluster.own_selector, _UNREPORTED))
             except KubeError as error:
                 _log.warning("sweep_failed", error=str(error))
-            await self._cluster.wait_for(self._sweep_requested, SWEEP_S * self._cluster.pace)
+            await self._cluster.wait_for(self._sweep_requested, SWEEP_S * self._cluster.load_factor)
             await self._cluster.clock.sleep(_SETTLE_S)  # Let the broker record the outcome that prompted the sweep.
 
     async def _sweep_all(self, jobs: Sequence[Mapping[str, Any]]) -> None:
@@ -118,7 +118,7 @@ class Cleaner:
     async def _sweep(self, metadata: Live, finished: list[tuple[Live, str]]) -> None:
         """Stop a Job whose attempt has ended, or add it to `finished` with its outcome."""
         name = metadata["name"]
-        if name in self._cluster.held:
+        if name in self._cluster.followed_jobs:
             if render.STORE_ID not in metadata["labels"] and (labels := await self.store_labels()):
                 await self._cluster.patch_job(name, labels)  # The runner was upgraded before the broker.
         elif job := await self._find_obsolete(metadata):

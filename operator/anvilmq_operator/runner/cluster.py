@@ -30,7 +30,7 @@ T = TypeVar("T")
 RETRY_S: Final = 2.0
 POOL_INTERVAL_S: Final = 0.25
 """The shortest time between two reads of the managed pool. Attempts that wait for one share their next reads too."""
-_JOBS_PER_PACE: Final = 120
+_JOBS_PER_LOAD_STEP: Final = 120
 _WATCH_S: Final = 300
 _MAX_WARNING_AGE_S: Final = 60.0
 _START_WARNINGS: Final = "type=Warning,reason!=BackoffLimitExceeded,reason!=PodFailurePolicy,reason!=DeadlineExceeded"
@@ -54,7 +54,7 @@ class Cluster:
         cleanup_turns: Limits clean-up to as many pending requests as one queue has, so that neither starves the other.
         clock: The runner's only source of time.
         handlers: The managed pool's handlers as of the last `read_pool`, by queue and job name.
-        held: The Jobs that this runner's handlers are following, which a sweep does not clean up.
+        followed_jobs: The Jobs that this runner's handlers are following, which a sweep does not clean up.
         shared: A brief cache of reads. A method that takes `since` reuses a read that started after that time.
         turns: Limits the pending requests of each queue's attempts, so that other queues never wait behind all of them.
     """
@@ -69,7 +69,7 @@ class Cluster:
         self.handlers: dict[tuple[str, str], dict[str, Any]] = {}
         self.turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(BULK_LANE))
         self.cleanup_turns = asyncio.Semaphore(BULK_LANE)
-        self.held: list[str] = []
+        self.followed_jobs: list[str] = []
         self.shared = SharedReads(clock)
         self._uids_with_warnings: set[str] = set()
         self._warnings_due_at = 0.0
@@ -80,9 +80,9 @@ class Cluster:
         )
 
     @property
-    def pace(self) -> int:
+    def load_factor(self) -> int:
         """The factor by which a busy runner lengthens its intervals, so that it works in larger batches."""
-        return 1 + len(self.held) // _JOBS_PER_PACE
+        return 1 + len(self.followed_jobs) // _JOBS_PER_LOAD_STEP
 
     def now(self) -> float:
         """Return the monotonic time in seconds."""
@@ -96,7 +96,7 @@ class Cluster:
                 await event.wait()
         event.clear()
 
-    async def patiently(self, call: Callable[[], Awaitable[T]], on_error: Callable[[str, str], None]) -> T:
+    async def retry_until_available(self, call: Callable[[], Awaitable[T]], on_error: Callable[[str, str], None]) -> T:
         """Repeat a request until the API server or the broker responds. `on_error` receives a reason and a message.
 
         Every Kubernetes error is retried, even a 403, because an API server that is starting responds with 403 until it
@@ -112,13 +112,13 @@ class Cluster:
             await self.clock.sleep(RETRY_S)
 
     @contextlib.contextmanager
-    def holding(self, job_name: str) -> Iterator[None]:
-        """Keep a Job in `held` during the block, so that sweeps leave it to the attempt that follows it."""
-        self.held.append(job_name)
+    def following(self, job_name: str) -> Iterator[None]:
+        """Keep a Job in `followed_jobs` during the block, so that sweeps leave it to its attempt."""
+        self.followed_jobs.append(job_name)
         try:
             yield
         finally:
-            self.held.remove(job_name)
+            self.followed_jobs.remove(job_name)
 
     async def close(self) -> None:
         """Close the connections."""
@@ -221,7 +221,7 @@ class Cluster:
             handlers = live["spec"].get("handlers", ()) if live else ()
             self.handlers = {(queue, item["name"]): item for item in handlers for queue in item.get("queues", ())}
 
-        await self.shared.read("pool", read, interval_s=POOL_INTERVAL_S * self.pace)
+        await self.shared.read("pool", read, interval_s=POOL_INTERVAL_S * self.load_factor)
 
     async def live_owner(self, owner: HandlerOwner, since: float | None = None) -> HandlerOwner | None:
         """Return the resource with the owner's name, if it exists and the pool knows its UID. Raises KubeError."""

@@ -54,13 +54,13 @@ class Failures:
                 self._has_news.set()
                 await self._cluster.clock.sleep(cluster.RETRY_S)
             # Forget a saved record unless an attempt is following its Job. A later attempt reads it from the Job.
-            needed = self._unsaved.union(self._cluster.held)
+            needed = self._unsaved.union(self._cluster.followed_jobs)
             self._records = {name: record for name, record in self._records.items() if name in needed}
 
     async def _save_all(self) -> None:
         """Annotate each Job that has an unsaved failure. A denied or invalid patch is logged and not repeated."""
         names = set(self._unsaved)
-        are_all_followed_by_attempts = names.issubset(self._cluster.held)
+        are_all_followed_by_attempts = names.issubset(self._cluster.followed_jobs)
         if not are_all_followed_by_attempts:
             # A watch that reconnects repeats old failed pods. Skip the Jobs that are gone, or whose REPORTED label
             # shows that the broker no longer needs their outcome.

@@ -37,7 +37,7 @@ class ManagedRunner:
     async def follow(self) -> None:
         """Keep the worker serving the queues of the pool's current handlers, until cancelled."""
         while True:
-            await self._cluster.patiently(
+            await self._cluster.retry_until_available(
                 self._cluster.read_pool, lambda _, error: _log.warning("pool_not_read", error=error)
             )
             handlers = self._cluster.handlers
@@ -68,7 +68,7 @@ class ManagedRunner:
     async def _handler_for(self, job: Job) -> Handler:
         """Return the version of the handler that runs this job. Raises Malformed, or Release to requeue the job.
 
-        During an outage, `patiently` retries each read, and `notes` shows the job as blocked until it succeeds.
+        During an outage, each read is retried, and the job is shown as blocked until the read succeeds.
         """
         key = (job.queue, job.name)
         is_http = "http" in self._cluster.handlers.get(key, ())
@@ -76,15 +76,15 @@ class ManagedRunner:
         # without the API server.
         if not is_http:
             notes = Notes(job)
-            await self._cluster.patiently(self._cluster.read_pool, notes.block)
-            notes.unblock()
+            await self._cluster.retry_until_available(self._cluster.read_pool, notes.report_blocked)
+            notes.clear_blocked()
         # A FlowTemplate's step uses the handler from the revision that its run is pinned to.
         if owner := revisions.template_of(self._cluster, *key):
             notes = Notes(job)
-            handler = await self._cluster.patiently(
-                lambda: revisions.find_handler(self._app, self._cluster, job, owner), notes.block
+            handler = await self._cluster.retry_until_available(
+                lambda: revisions.find_handler(self._app, self._cluster, job, owner), notes.report_blocked
             )
-            notes.unblock()
+            notes.clear_blocked()
             return model.parse(handler, Handler)
         # A placeholder is a dummy handler that keeps a removed handler's queue in the pool. It must never run.
         if key not in self._cluster.handlers or PLACEHOLDER in job.name:

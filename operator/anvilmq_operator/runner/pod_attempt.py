@@ -52,8 +52,8 @@ class PodAttempt:
     A Job is the Kubernetes object, and `live` is its state in the API server. A job is the broker's unit of work, and
     `stored` is its state in the broker. A pod is disrupted if it is evicted, preempted or deleted.
 
-    `_waiter.request` repeats a call until the API server or the broker responds. `_notes.block` shows users why the job
-    is making no progress, `_notes.cause` is that message, and `_notes.unblock` clears it.
+    `_waiter.request` repeats a call until the API server or the broker responds. `_notes.report_blocked` shows users
+    why the job is making no progress, and `_notes.cause` is that message.
 
     Attributes:
         succeeded_job: The name of the Job, once its pod has succeeded.
@@ -113,7 +113,7 @@ class PodAttempt:
 
     async def close(self) -> None:
         """Stop reporting on the attempt."""
-        self._notes.unblock()
+        self._notes.clear_blocked()
         for task in self._log_tasks:
             task.cancel()
         await asyncio.gather(*self._log_tasks, return_exceptions=True)
@@ -140,7 +140,7 @@ class PodAttempt:
         """Wait a limited time for the attempt's pods to stop. If it has failed with `error`, stop them first."""
         if self._unstopped_job is not None:
             # Holding the Job keeps the background clean-up from deleting it during the wait.
-            with self._cluster.holding(self._unstopped_job):
+            with self._cluster.following(self._unstopped_job):
                 await self._stopping.end(self._unstopped_job, error)
 
     async def _check_template_exists(self, error: HandlerFailed) -> None:
@@ -194,7 +194,7 @@ class PodAttempt:
             name = attempt.job_name(self._handler.name, replacement)
             try:
                 # Holding the Job keeps the background clean-up away from it. The view collects its watch events.
-                with self._cluster.holding(name), self._watches.view(name) as view:
+                with self._cluster.following(name), self._watches.view(name) as view:
                     # The progress names the last Job that had a pod. If someone deleted it, do not create it again.
                     was_created = replacement == adopted_number or name == self._notes.progress.kubernetes_job
                     if not was_created:
@@ -202,7 +202,7 @@ class PodAttempt:
                         await self._stopping.wait_for_predecessors(self._lineage, is_first_pod=is_first_pod)
                         view.start(await self._create(attempt, replacement, payload, stored))
                     else:
-                        view.doubt()  # The view has missed the Job's earlier events, so force a fresh read.
+                        view.invalidate()  # The view has missed the Job's earlier events, so force a fresh read.
                     self._unstopped_job = name
                     self._deadline.start()
                     self._apply_deadline(limit)
@@ -249,7 +249,7 @@ class PodAttempt:
             return True
         if (live := await self._cluster.live_owner(owner, self._waiter.since)) is None:
             remedy = "check that it is Ready and that the operator is running"
-            self._notes.block("OwnerMissing", f"{owner.kind} {owner.name} was deleted or recreated; {remedy}")
+            self._notes.report_blocked("OwnerMissing", f"{owner.kind} {owner.name} was deleted or recreated; {remedy}")
             return False
         self._handler = replace(self._handler, owner=live)
         return True
@@ -276,10 +276,10 @@ class PodAttempt:
                                 job, self._handler, self._lineage, self._waiter.since, is_replacement=replacement > 0
                             )
                         created = await self._cluster.create_job(job)
-                        self._notes.unblock()
+                        self._notes.clear_blocked()
                         return created
             except NotReady as error:
-                self._notes.block("WorkspaceNotReady", str(error))
+                self._notes.report_blocked("WorkspaceNotReady", str(error))
             except KubeError as error:
                 # A request whose response was lost, or a previous runner's, has already created the Job.
                 if error.reason == "AlreadyExists":
@@ -288,9 +288,9 @@ class PodAttempt:
                     raise HandlerFailed(f"Kubernetes rejected the request: {error.message}") from None
                 if error.is_denied:
                     remedy = await self._workspace.quota_remedy(error)
-                    self._notes.block("JobRefused", pods.without_subject(error.message) + remedy)
+                    self._notes.report_blocked("JobRefused", pods.without_subject(error.message) + remedy)
                 else:
-                    self._notes.block("KubernetesUnavailable", f"waiting for the Kubernetes API: {error}")
+                    self._notes.report_blocked("KubernetesUnavailable", f"waiting for the Kubernetes API: {error}")
             self._start_reports.check_timeout(self._notes.cause)
             # The delay grows with the wait, up to a limit.
             delay_s = max(self._start_reports.waited_s() / 4, cluster.RETRY_S)
@@ -444,16 +444,16 @@ class PodAttempt:
         self._start_reports.reset()
         first_container = pod_status.main_containers(live["spec"]["template"])[0]
         if problem := attempts.running_problem(pod, first_container):
-            self._notes.block(*problem)
+            self._notes.report_blocked(*problem)
         else:
-            self._notes.unblock()
+            self._notes.clear_blocked()
 
     async def _succeed(self, live: Live, job_pods: Sequence[Live], candidates: Sequence[Live]) -> object:
         """Record the Job's success, and return the result of the pod among `candidates` that has succeeded.
 
         `candidates` is `job_pods`, or only the undisrupted ones, because a pod that is stopped can also exit with 0.
         """
-        self._notes.unblock()
+        self._notes.clear_blocked()
         self.succeeded_job = live["metadata"]["name"]
         if all(map(pod_status.is_finished, job_pods)):
             self._unstopped_job = None  # No pod is left to wait for.
@@ -466,7 +466,7 @@ class PodAttempt:
 
     async def _failure(self, live: Live, job_pods: Sequence[Live]) -> HandlerFailed:
         """Return the error for a failed Job, with the last line of its pod's log."""
-        self._notes.unblock()
+        self._notes.clear_blocked()
         # The log of a running pod has no end to wait for.
         have_pods_finished = all(map(pod_status.is_finished, job_pods))
         await self._drain_log(_LOG_DRAIN_S if have_pods_finished else 0)

@@ -86,7 +86,7 @@ async def _last_line(
             elif not count:
                 raise results.empty_log(pod)
             elif match := LINE.fullmatch(last):
-                notes.unblock()
+                notes.clear_blocked()
                 _timestamp, text = match.groups()
                 return text.removesuffix(b"\r"), longest
             else:
@@ -105,7 +105,7 @@ async def _last_line(
             tries += 1
         if tries >= LOG_TRIES:
             raise results.Unusable(f"the log of pod {pod} cannot be read ({problem}); {_RUN_AGAIN}")
-        notes.block("KubernetesUnavailable", f"waiting for the log of pod {pod}: {problem}")
+        notes.report_blocked("KubernetesUnavailable", f"waiting for the log of pod {pod}: {problem}")
         await kubernetes.clock.sleep(cluster.RETRY_S)
 
 

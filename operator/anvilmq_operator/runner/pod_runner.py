@@ -71,7 +71,7 @@ class PodRunner:
     @property
     def is_busy(self) -> bool:
         """Whether a handler is following a Job."""
-        return bool(self.cluster.held)
+        return bool(self.cluster.followed_jobs)
 
     def hand_over(self) -> None:
         """Release every job and leave its pod running, so that the next runner adopts it."""

@@ -70,7 +70,7 @@ class StartReports:
 
     def recheck_s(self, longest_s: float) -> float:
         """Return the time until the next report. It grows with the wait, up to `longest_s` and any start timeout."""
-        shortest_s = RECHECK_S * self._cluster.pace  # The pace is a factor that grows with the runner's load.
+        shortest_s = RECHECK_S * self._cluster.load_factor
         interval_s = max(shortest_s, self.waited_s() / 20)
         if self._timeout_s:
             interval_s = min(interval_s, self._timeout_s)
@@ -87,9 +87,9 @@ class StartReports:
         if not self.is_waiting(view.pods):
             return
         if cause:
-            self._notes.block("PodNotStarting", f"the pod cannot start yet: {cause}")
+            self._notes.report_blocked("PodNotStarting", f"the pod cannot start yet: {cause}")
         else:
-            self._notes.unblock()
+            self._notes.clear_blocked()
         if is_overdue:
             self.check_timeout(cause)
 

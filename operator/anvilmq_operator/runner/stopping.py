@@ -119,7 +119,7 @@ class Stopping:
                 # A timeout of 0 means waiting forever, so then a pod that is 1 second overdue may never end.
                 will_end = pods.is_deleting(pod) and attempts.may_be_running(pod, timeout_s or 1, now_ms)
                 reason = "CleanupDeferred" if is_cleanup and will_end else "PodTerminating"
-                self._notes.block(reason, f"waiting for {subject} to terminate{_orphan_remedy(pod)}")
+                self._notes.report_blocked(reason, f"waiting for {subject} to terminate{_orphan_remedy(pod)}")
                 return True
             if not pod_status.is_finished(pod):
                 self._notes.warn(f"{subject} did not terminate in time, so it is considered lost")

@@ -52,7 +52,7 @@ class Waiter:
             async with self.turn():
                 return await call()
 
-        return await self._cluster.patiently(in_turn, self._on_error)
+        return await self._cluster.retry_until_available(in_turn, self._on_error)
 
     async def shared_read(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
         """Like `request`, but accept the result of another attempt's call if it is recent enough."""
@@ -79,4 +79,4 @@ class Waiter:
     def _on_error(self, reason: str, message: str) -> None:
         """Report an outage as blocking the attempt, and accept no shared read from before it."""
         self.require_fresh_reads()
-        self._notes.block(reason, message)
+        self._notes.report_blocked(reason, message)

@@ -78,7 +78,7 @@ class JobView:
             self.updates[kind] += 1
             self.changed.set()
 
-    def doubt(self) -> None:
+    def invalidate(self) -> None:
         """Make the attempt read the state again."""
         self.is_doubtful = True
         self.changed.set()
@@ -154,7 +154,7 @@ class Watches:
             self._index(event["object"], is_gone=event["type"] == "DELETED")
         for view in self._views.get(_job_name(event["object"]), ()):
             if event["type"] == "DELETED":
-                view.doubt()
+                view.invalidate()
             else:
                 view.update(kind, event["object"])
 
@@ -189,7 +189,7 @@ class Watches:
         except KubeError:
             # A restart of the watch would not help. Make each attempt read for itself, so that it reports the outage.
             for _, view, *_ in snapshots:
-                view.doubt()
+                view.invalidate()
             return True
         await self._cluster.clock.sleep(cluster.RETRY_S)  # The events that were on their way arrive in this time.
         is_current = True
@@ -198,7 +198,7 @@ class Watches:
             has_news = view.is_doubtful or view.updates[kind] != updates or view.versions(kind) != versions
             is_still_followed = name in self._views
             if is_still_followed and not has_news and listed[name] != versions:
-                view.doubt()
+                view.invalidate()
                 is_current = False
         return is_current
 

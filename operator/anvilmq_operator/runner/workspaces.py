@@ -104,7 +104,9 @@ class StepWorkspace:
             claim = await self._require(previous_claim_uid)
         else:
             find_template = partial(self._cluster.find_shared, model.FLOW_TEMPLATE, since=since)
-            scope = await self._patiently(lambda: workspace_scope.find(find_template, self._app, handler, nodes))
+            scope = await self._retry_until_available(
+                lambda: workspace_scope.find(find_template, self._app, handler, nodes)
+            )
             self._scope_id = scope.id
             # Steps that start together wait for the first one to create the claim.
             async with _LOCKS.setdefault(scope.id, asyncio.Lock()):
@@ -250,7 +252,7 @@ class StepWorkspace:
             return
         # Suggest a retry from the earliest such step, because none of the steps before it needs the lost files.
         first = min(lost, key=lambda job: job.started_at_ms)
-        nodes = await self._patiently(
+        nodes = await self._retry_until_available(
             lambda: lineage.fetch(self._app, self._cluster.shared.read, self._flow_id, first.job_id)
         )
         path = ".".join(node.root.job.node_key for node in nodes[1:])  # A step's path omits the flow's root.
@@ -273,7 +275,7 @@ class StepWorkspace:
         After a refusal, the owner is deleted again. Otherwise, owners could fill the namespace's quota of Jobs and
         leave no room for any step.
         """
-        _, workspace, template = scope.sized  # The outermost FlowTemplate that gives the workspace a size.
+        _, workspace, template = scope.outermost_with_size
         job = copy.deepcopy(job)  # The caller mounts the claim in the original later.
         self._mount(job, path, [workspace.access_mode])
         # One scope at a time, or near the quota, two runs' owners could keep getting each other's steps refused.
@@ -306,14 +308,14 @@ class StepWorkspace:
             raise NotReady(f"cannot create {manifest['kind']} {self._name}: {cause}") from None
 
     async def _call(self, response_type: type[Response], request: Message) -> Response:
-        return await self._patiently(lambda: self._app.client.call(response_type, request))
+        return await self._retry_until_available(lambda: self._app.client.call(response_type, request))
 
-    async def _patiently(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _retry_until_available(self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat a call until the API server or the broker responds, and report the wait as blocking the attempt.
 
         Unlike `Waiter.request`, this does not acquire the queue's semaphore, which the caller of `attach` holds.
         """
-        return await self._cluster.patiently(call, self._notes.block)
+        return await self._cluster.retry_until_available(call, self._notes.report_blocked)
 
 
 def _is_intact(claim: Live, uid: str) -> bool:

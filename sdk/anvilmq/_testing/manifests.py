@@ -36,7 +36,7 @@ class StubbedManifests(Listener):
         self.runner_app = Anvil()
         self._bundle = bundle.load(map(Path, listed))
         self._handlers = steps.handlers(self._bundle)
-        self._steps = steps.everything(self._bundle)
+        self._steps = steps.list_all(self._bundle)
         self._stubs = Stubs()
         self._test_mistakes: list[Exception] = []
         for defined in self._handlers.values():

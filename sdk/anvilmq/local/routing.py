@@ -64,10 +64,9 @@ def check_shared_handlers(app: Anvil, steps: Sequence[Step], stubs: Stubs) -> No
 
     Stubbing any of them replaces the handler for its whole queue and job name, so nothing could run the others.
     """
-    # `touches` means that at least one of a step's jobs can have a stub, and `covers` that all of them have one.
-    stubbed_targets = {step.target for step in steps if step.target and stubs.touches(step)}
+    stubbed_targets = {step.target for step in steps if step.target and stubs.matches_any_job(step)}
     for step in steps:
-        if step.target in stubbed_targets and app.registry.find(*step.target) and not stubs.covers(step):
+        if step.target in stubbed_targets and app.registry.find(*step.target) and not stubs.matches_all_jobs(step):
             handler = "/".join(step.target)
             raise ValueError(f"a stub replaces the handler {handler} for all its jobs; also stub step {step.path}")
 
@@ -110,8 +109,7 @@ class _StubbedRegistry(Registry):
         steps = [step for step in self._steps if step.target == (queue, name)]
         if not steps:
             return own
-        # A stub "touches" a step if it can match any of the step's jobs, even a single item of a loop.
-        if own is not None and not any(self._stubs.touches(step) for step in steps):
+        if own is not None and not any(self._stubs.matches_any_job(step) for step in steps):
             return own
         run_stub = _handler(self._runner, defined=None)
         return JobDef(self._app, queue, name, defaults={}, fn=run_stub, no_retry_on=())

@@ -264,7 +264,7 @@ class Runner:
         # The scope is the run that owns the volume: the whole flow, or a nested run with a private workspace.
         scope = await workspace_scope.find(self._find_template, self._app, handler, attempt.nodes)
         # If nested templates each declare the workspace, the outermost one that gives it a size applies.
-        settings = scope.sized.workspace
+        settings = scope.outermost_with_size.workspace
         try:
             is_shared = settings.access_mode == workspace.SHARED
             workspace.mount(pod, scope.id, handler.workspace.mount_path, is_shared=is_shared)

@@ -113,7 +113,7 @@ def reachable(bundle: Bundle, entry: Resource) -> list[Step]:
     return [Step(path=job_name, target=(queue, job_name), resource=entry, field="spec.jobTemplate")]
 
 
-def everything(bundle: Bundle) -> list[Step]:
+def list_all(bundle: Bundle) -> list[Step]:
     """Return the steps of every template, and the jobs of every scheduler and pool. Raises ManifestError."""
     listed = []
     for resource in bundle.of(FLOW_TEMPLATE, JOB_SCHEDULER, FLOW_RUN):

@@ -131,12 +131,12 @@ class Stubs:
                     return stub
         return next((stub for stub in latest_first if matches(stub.pattern, *names)), None)
 
-    def covers(self, step: Step) -> bool:
+    def matches_all_jobs(self, step: Step) -> bool:
         """Return whether all of a step's jobs have a stub, which for a loop means every item."""
         # These names have no specific loop index, so a stub for a single item, such as `load.3`, matches none of them.
         return self.find(*_names(step)) is not None
 
-    def touches(self, step: Step) -> bool:
+    def matches_any_job(self, step: Step) -> bool:
         """Return whether a stub can match at least one of a step's jobs, such as a single item of a loop."""
         return any(may_match(stub.pattern, step) for stub in self._stubs)
 

@@ -64,13 +64,13 @@ class Notes:
             self._warned.add(message)
             self._job.log(message, level="warning")
 
-    def block(self, reason: str, message: str) -> None:
+    def report_blocked(self, reason: str, message: str) -> None:
         """Report why the attempt is making no progress. This is sent every time, in case the broker has missed it."""
         self._blocked = (reason, message)
         self._job.set_blocked(reason, message)
         self.warn(message)
 
-    def unblock(self) -> None:
+    def clear_blocked(self) -> None:
         """Report that the attempt is making progress."""
         if self._blocked is not None:
             self._blocked = None

@@ -40,7 +40,7 @@ class Scope(NamedTuple):
     declarations: list[Declaration]
 
     @property
-    def sized(self) -> Declaration:
+    def outermost_with_size(self) -> Declaration:
         """The outermost workspace that has a size. Raises HandlerFailed if there is none."""
         for declaration in self.declarations:
             if declaration.workspace.size:

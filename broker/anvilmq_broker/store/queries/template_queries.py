@@ -31,7 +31,7 @@ def get_template(db: Database, query: GetTemplate) -> TemplateFound | Rejection:
     stored = template_rows.find(db, query.name)
     if stored is None:
         return rejections.template_not_found(query.name)
-    record = replace(template_uses.record(db, stored), last_run=template_results.load(db, query.name))
+    record = replace(template_uses.describe(db, stored), last_run=template_results.load(db, query.name))
     queues = {queue for used in template_rows.with_nested(db, stored) for queue in used.spec.queues}
     return TemplateFound(record, sorted(queues))
 

@@ -56,7 +56,7 @@ def definitions(db: Database, numbers: Sequence[int]) -> dict[int, NewNode]:
     return {number: _decode_definition(blob) for number, blob in db.run_each("graph_definitions", numbers)}
 
 
-def require(db: Database, number: int) -> None:
+def make_failure_fatal(db: Database, number: int) -> None:
     """Make a node's failure fail every graph around it, whichever of their steps are optional or tolerate failures."""
     path = [node for _, node, *_ in db.run_each("failure_paths", [number])]
     for step, node in definitions(db, [number, *path]).items():

@@ -58,8 +58,8 @@ def pinned_spec_hashes(db: Database, step: int) -> dict[str, str]:
     return {name: spec_hash for name, revision in inherited(db, step).items() if (spec_hash := _spec_hash(revision))}
 
 
-def record(db: Database, stored: template.Template) -> TemplateRecord:
-    """Return the record that describes a stored template, with counts of its unfinished runs. This writes nothing."""
+def describe(db: Database, stored: template.Template) -> TemplateRecord:
+    """Return the record that describes a stored template, with counts of its unfinished runs."""
     # Runs are counted by the revision that they are pinned to. The key "" is always present, and counts unpinned runs.
     counts = dict[str, int](db.run("count_template_uses", stored.name, _MAX_COUNTED))
     old = {revision: count for revision, count in counts.items() if revision not in ("", stored.revision)}

@@ -34,7 +34,7 @@ def test_each_template_that_is_not_started_is_used_by_another_resource(manifests
 def test_each_step_has_a_handler_its_secrets_and_a_real_image(manifests, tmp_path):
     resources = bundle.load([write(tmp_path, *manifests)])
     handlers = steps.handlers(resources)
-    for step in steps.everything(resources):
+    for step in steps.list_all(resources):
         if step.target:
             preflight.check_runs(handlers[step.target], resources, ())
     assert "registry.example.com" not in str(manifests)

@@ -78,7 +78,7 @@ def _save_attempts(tx: Transaction, changes: Sequence[Change]) -> None:
         error = end.record.error
         has_lost_handler = error is not None and error.type == "HandlerRemoved"
         if has_lost_handler and job.graph_flags and job.terminal:
-            graph_rows.require(tx.db, job.number)
+            graph_rows.make_failure_fatal(tx.db, job.number)
     long_histories = [job.number for job, _ in ends if job.starts > retention.ATTEMPTS_KEPT]
     if long_histories:
         tx.db.run_each("trim_attempts", long_histories, retention.ATTEMPTS_KEPT)

@@ -66,7 +66,7 @@ def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | 
         if stored is None or stored.spec.concurrency != command.spec.concurrency:
             # The new limit may let waiting runs start.
             slots.review(tx, ReviewSlots(command.name))
-    record_with_run_counts = template_uses.record(tx.db, decision.after)
+    record_with_run_counts = template_uses.describe(tx.db, decision.after)
     return UpsertedTemplate(record_with_run_counts, decision.outcome)
 
 

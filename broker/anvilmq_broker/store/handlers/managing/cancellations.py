@@ -35,7 +35,7 @@ def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
     if job.is_jobless and not job.terminal:
         approval_rows.put_decision(tx.db, job.number, Decision(False, command.token_name, tx.now_ms))
     if command.handler_removed and job.graph_flags and not job.terminal:
-        graph_rows.require(tx.db, job.number)
+        graph_rows.make_failure_fatal(tx.db, job.number)
     _, _, effects = cancel_all(tx, [job, *descendants], command.reason, force=command.force, target=job.number)
     after = tx.load(command.ref) if effects else job
     assert after is not None

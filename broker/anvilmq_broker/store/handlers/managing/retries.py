@@ -199,7 +199,7 @@ def _requeue(tx: Transaction, jobs: Sequence[Job], reset: Reset, plan: Plan, opt
         restart = reset.restarted.get(job.number)  # None if the job keeps its progress.
         if job.graph_flags:
             # If the retry gives this run a new concurrency limit, its steps must wait until it has a slot.
-            node = retry_slots.with_gate(job, plan.slots.renewals)
+            node = retry_slots.with_owner_flag(job, plan.slots.renewals)
             change = step_rules.hold_again(node, pending[job.number], tx.context, restart, **options)
             tx.staged.graph_nodes.add(job.number)  # Its graph will check whether it can proceed.
         else:

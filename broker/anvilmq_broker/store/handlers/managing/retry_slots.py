@@ -237,7 +237,7 @@ def _header_changes(renewals: Mapping[int, Renewal]) -> dict[int, dict[str, str 
     return dict(changes)
 
 
-def with_gate(job: Job, renewals: Mapping[int, Renewal]) -> Job:
+def with_owner_flag(job: Job, renewals: Mapping[int, Renewal]) -> Job:
     """Return the job with the OWNER flag if the retry gives its run a new limit, and otherwise unchanged.
 
     The flag makes the run's steps wait until the run has a slot. A run that started without a limit may lack the flag.
