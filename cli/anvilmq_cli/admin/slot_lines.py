@@ -14,7 +14,6 @@ from anvilmq_proto.v1.types_pb2 import Job
 
 _LONG_LINE: Final = 100
 _LONG_WAIT_MS: Final = 3_600_000
-_MAX_COUNTED: Final = 1_000
 _MAX_FOLLOWED_RUNS: Final = 10
 
 
@@ -52,11 +51,8 @@ class SlotLines:
             return  # It has stopped waiting since the template was read.
         waited_ms = self._now_ms - oldest.wait.since_at_ms
         if runs.waiting >= _LONG_LINE or waited_ms >= _LONG_WAIT_MS:
-            # The broker stops counting at 1,000 unfinished runs, including those that hold slots, so more may wait.
-            # It reports the unfinished runs that follow the template's edits, and those on its older revisions.
-            unfinished = runs.unpinned + runs.outdated
-            is_count_capped = unfinished >= _MAX_COUNTED or runs.waiting >= _MAX_COUNTED
-            bound = "at least " if is_count_capped else ""
+            # The broker examines only 1,000 unfinished runs, so a long line can be longer than its count.
+            bound = "at least " if runs.waiting >= _LONG_LINE else ""
             count = "1 run is" if runs.waiting == 1 else f"{bound}{runs.waiting:,} runs are"
             yield Problem(
                 f"{template}: {count} waiting for a slot, the oldest for {time_text.short(waited_ms)}",

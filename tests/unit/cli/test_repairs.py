@@ -131,7 +131,18 @@ def test_doctor_names_a_long_line(shell, monkeypatch):
     assert slot_findings(shell) == []
     shell.run("flow run migrate")
     (finding,) = slot_findings(shell)
-    assert finding.startswith("migrate: 2 runs are waiting for a slot")
+    assert finding.startswith("migrate: at least 2 runs are waiting for a slot")
+
+
+def test_doctor_does_not_give_a_truncated_count_of_pinned_runs_as_exact(shell, monkeypatch):
+    monkeypatch.setattr("anvilmq_cli.admin.slot_lines._LONG_LINE", 2)
+    monkeypatch.setattr("anvilmq_broker.store.rows.run_limits._MAX_RUNS", 3)
+    template = f"{{name: migrate, updatePolicy: NewRuns, concurrency: {{limit: 1}}, steps: {STEP}}}"
+    shell.run("flow template apply -", stdin=template)
+    for _ in range(5):
+        shell.run("flow run migrate")
+    (finding,) = slot_findings(shell)
+    assert finding.startswith("migrate: at least 2 runs are waiting for a slot")
 
 
 def test_doctor_names_two_runs_that_wait_for_each_other(shell, broker):
