@@ -152,7 +152,7 @@ class DevManifests:
         while True:
             # The next sweep repeats whatever fails.
             with contextlib.suppress(errors.AnvilError, *connection.ERRORS):
-                await node.workspaces.remove_finished(self._cli.now_ms())
+                await node.workspaces.remove_expired(self._cli.now_ms())
             await asyncio.sleep(_SWEEP_S)
 
     def _print_notes(self) -> None:

@@ -110,7 +110,7 @@ async def run(cli: Cli, request: Request, flags: LocalFlags) -> int:
                 if job is not None:
                     await _print_steps(cli, admin, job)
                 if node is not None:
-                    # Unless the user interrupted the run, keep its unexpired workspace volumes for inspection.
+                    # Unless the user interrupted the run, keep its remaining workspace volumes for inspection.
                     await _stop_node(cli, node, keeps_workspaces=not interrupts.first.is_set())
     if job is None or interrupts.first.is_set():
         return exits.INTERRUPTED
@@ -241,10 +241,10 @@ async def _follow(
 async def _workers(
     cli: Cli, plan: Plan, broker: in_process.Broker, app: Anvil | None, node: Node | None, printer: StepPrinter
 ) -> AsyncIterator[None]:
-    """Run up to two workers during the block.
+    """Run the workers of a local run during the block.
 
-    The first passes pods, HTTP requests and the stubbed jobs of other queues to the local runner. The second serves
-    the queues of the user's `app`, if there is one, with its stubbed steps replaced.
+    If the user has given an `app`, one worker runs its handlers, with stubs in place of those that are stubbed.
+    Another worker passes all remaining jobs to the local runner: pods, HTTP requests and stubbed steps.
     """
     runner_app = Anvil()
     broker.connect(runner_app)
@@ -268,7 +268,7 @@ async def _print_steps(cli: Cli, admin: Admin, job: types_pb2.Job) -> None:
 
 
 async def _stop_node(cli: Cli, node: Node, *, keeps_workspaces: bool) -> None:
-    """Stop the remaining pods. If `keeps_workspaces` is set, keep the unexpired workspaces and say how to see them.
+    """Stop the remaining pods. If `keeps_workspaces` is set, keep the remaining workspaces and say how to see them.
 
     A workspace is the volume that a run's steps share. Closing the node removes any that are not in `kept_volumes`.
     """
@@ -276,8 +276,8 @@ async def _stop_node(cli: Cli, node: Node, *, keeps_workspaces: bool) -> None:
     if not keeps_workspaces:
         return
     program = "podman" if node.engine.is_podman else "docker"
-    unexpired = await node.workspaces.remove_finished(cli.now_ms())  # This returns the volumes that remain.
-    for name in unexpired:
+    remaining = await node.workspaces.remove_expired(cli.now_ms())
+    for name in remaining:
         node.owner.kept_volumes.add(name)
         cli.terminal.error(f"kept the workspace in the volume {name}")
         cli.terminal.error(f"  to look at it: {program} run --rm -it -v {name}:/volume -w /volume/files busybox:1.37")

@@ -75,29 +75,30 @@ def begin(job: Job, limit_ms: int, now_ms: int) -> Change:
 
 
 class Clock(NamedTuple):
-    """The time limit of a graph's clean-up, which stops while that clean-up only waits for slots (rule 9.11).
+    """The time limit of a graph's clean-up, which is paused while that clean-up only waits for slots (rule 9.11).
 
-    A stopped clock has the deadline that applies if it stays stopped for as long as it may, so it needs no other timer.
+    The total time of its pauses is limited too. Pausing adds all of the remaining pause time to the deadline, and
+    resuming takes back the unused part. The deadline therefore also ends a pause that lasts too long.
 
     Attributes:
-        left_ms: The time that clean-up has left if the clock has stopped, or None if it is running.
-        pause_left_ms: How much longer the clock may stop in total, or None if it has never stopped.
+        left_ms: The time that clean-up has left if the clock is paused, or None if it is running.
+        pause_left_ms: The remaining pause time, or None if the clock has never been paused.
     """
 
     expires_at_ms: int
     left_ms: int | None
     pause_left_ms: int | None
 
-    def stopped(self, longest_pause_ms: int, now_ms: int) -> Clock:
-        """Return this running clock, stopped now. Its deadline is postponed by all of the remaining pause time.
+    def paused(self, longest_pause_ms: int, now_ms: int) -> Clock:
+        """Return this running clock, paused now. Its deadline is postponed by all of the remaining pause time.
 
-        `longest_pause_ms` is the total pause time allowed. It applies only the first time that the clock stops.
+        `longest_pause_ms` is the total pause time allowed. It applies only the first time that the clock is paused.
         """
         pause_left_ms = longest_pause_ms if self.pause_left_ms is None else self.pause_left_ms
         left_ms = max(self.expires_at_ms - now_ms, 0)
         return Clock(self.expires_at_ms + pause_left_ms, left_ms, pause_left_ms)
 
-    def restarted(self, now_ms: int) -> Clock:
+    def resumed(self, now_ms: int) -> Clock:
         """Return this clock, running again. Unused pause time is taken off the deadline and kept for later."""
         assert self.left_ms is not None
         unused_pause_ms = max(self.expires_at_ms - now_ms - self.left_ms, 0)

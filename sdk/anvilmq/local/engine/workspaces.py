@@ -93,7 +93,7 @@ class Workspaces:
         )
         return details
 
-    async def remove_finished(self, now_ms: int) -> list[str]:
+    async def remove_expired(self, now_ms: int) -> list[str]:
         """Remove the workspace volumes that have expired, and return the names of those that their runs still need."""
         listing = await self._engine.call(self._engine.api.volumes, filters={"label": f"{_STORE}={self._store_id}"})
         remaining = []

@@ -54,7 +54,7 @@ def note_waiter(tx: Transaction, job: Job) -> None:
 
 
 def review(tx: Transaction, jobs: Iterable[Job]) -> list[Effect]:
-    """Stop or restart the clean-up clocks in the flows of these jobs, where clean-up may be waiting for a slot."""
+    """Pause or resume the clean-up clocks in the flows of these jobs, where clean-up may be waiting for a slot."""
     staged = tx.staged.waiting_cleanups
     cached = tx.cache.waiting_cleanups
     if not staged and not cached:
@@ -69,7 +69,7 @@ def review(tx: Transaction, jobs: Iterable[Job]) -> list[Effect]:
 
 
 def _review_flow(tx: Transaction, flow: int) -> list[Effect]:
-    """Stop the clock of each graph in a flow whose clean-up only waits for slots, and let the other clocks run.
+    """Pause the clock of each graph in a flow whose clean-up only waits for slots, and let the other clocks run.
 
     This also records whether the flow still has such a waiter, and so needs further reviews.
     """
@@ -118,25 +118,25 @@ def _is_working(node: _Node, children: _Children) -> bool:
 
 
 def _set_clock(tx: Transaction, number: int, waiters: list[int]) -> list[Effect]:
-    """Stop a graph's clean-up clock if there are `waiters`, and restart it if there are none.
+    """Pause a graph's clean-up clock if there are `waiters`, and resume it if there are none.
 
     `waiters` are the nested runs that the clean-up is blocked on, because they are waiting for slots.
     """
-    # `left_ms` is stored only while the clock is stopped. `pause_left_ms` is how much longer it may stop in total.
+    # `left_ms` is stored only while the clock is paused. `pause_left_ms` is how much longer it may pause in total.
     ((left_ms, pause_left_ms),) = tx.db.run("get_cleanup_clock", number)
-    is_stopped = left_ms is not None
-    should_be_stopped = bool(waiters)
-    if is_stopped == should_be_stopped:
+    is_paused = left_ms is not None
+    should_be_paused = bool(waiters)
+    if is_paused == should_be_paused:
         return []
     (owner,) = tx.load_many([number])
     clock = cleanup.Clock(owner.expires_at_ms, left_ms, pause_left_ms)
-    if should_be_stopped:
+    if should_be_paused:
         # The clock may pause for as long as the first waiter may wait for its slot.
         (first_waiter,) = graph_rows.definitions(tx.db, waiters[:1]).values()
         limit = graph.step_of(first_waiter).concurrency
-        clock = clock.stopped(limit.wait_ms if limit else 0, tx.now_ms)
+        clock = clock.paused(limit.wait_ms if limit else 0, tx.now_ms)
     else:
-        clock = clock.restarted(tx.now_ms)
+        clock = clock.resumed(tx.now_ms)
     tx.db.run("set_cleanup_clock", number, clock.left_ms, clock.pause_left_ms)
     saving.save_without_events(tx, [(owner, replace(owner, expires_at_ms=clock.expires_at_ms))])
     return [Expires(number, owner.created_ms, clock.expires_at_ms)]
