@@ -24,7 +24,7 @@ CLUSTER := PYTHONSAFEPATH= exec $(BIN)/python -m tools.cluster
 TYPED := $(wildcard operator broker dashboard sdk cli common proto tools bench examples)
 # These directories of tests/e2e, and the tests in the two lists below them, have their own targets.
 # `make test` runs every other test.
-SEPARATE_SUITES := celery dashboard dbos disk extras failover go images kubernetes local monitoring node openapi postgres release s3 temporal
+SEPARATE_SUITES := celery dashboard dbos disk docs extras failover go images kubernetes local monitoring node openapi postgres release s3 temporal
 PROCESS_TESTS := $(addprefix tests/e2e/,processes cli fuzz grpc) tests/compatibility/test_suspended_handlers.py
 RELEASED_DATA_TESTS := tests/compatibility/test_data.py
 
@@ -49,15 +49,15 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 	@PYTHONSAFEPATH= exec $(BIN)/python -m examples.hello
 
 # One extra process keeps the cores busy while the real-process tests wait.
-test e2e-processes: JOBS = $(shell $(BIN)/python -c 'import os; print(getattr(os, "process_cpu_count", os.cpu_count)() + 1)')
-test: lint ## Run static checks, unit tests and the manual's examples
+test e2e-docs e2e-processes: JOBS = $(shell $(BIN)/python -c 'import os; print(getattr(os, "process_cpu_count", os.cpu_count)() + 1)')
+test: lint ## Run static checks and unit tests
 	@$(PYTEST) tests $(addprefix --ignore=tests/e2e/,$(SEPARATE_SUITES)) $(addprefix --ignore=,$(PROCESS_TESTS) $(RELEASED_DATA_TESTS)) $(ARGS)
 
 unit: $(STAMP) ## Run the unit tests (ARGS=FILE or ARGS="-k receipt")
 	@$(PYTEST) -o testpaths=tests/unit $(ARGS)
 
 e2e: $(STAMP) ## Test with real processes, servers, a browser and a cluster
-	@BIN=$(BIN) tools/e2e.sh e2e-processes $(E2E_CONTAINERS) $(E2E_HOST) $(E2E_ALONE)
+	@BIN=$(BIN) tools/e2e.sh e2e-processes e2e-docs $(E2E_CONTAINERS) $(E2E_HOST) $(E2E_ALONE)
 
 static: lint
 lint: docs ## Check style, types, imports, the gRPC API and the manual

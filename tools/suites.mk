@@ -13,6 +13,9 @@ list-%:
 e2e-processes: $(STAMP) ## Run the CLI and clients on real brokers, and kill, freeze and overload them (needs no root or container engine)
 	@$(PYTEST) $(PROCESS_TESTS) $(ARGS)
 
+e2e-docs: $(STAMP) ## Run the examples of the README, the tutorials and the guides (needs no root or container engine)
+	@$(PYTEST) tests/e2e/docs $(ARGS)
+
 workflows: $(STAMP) ## Check the GitHub Actions workflows with actionlint (installed with micromamba)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.actionlint
 
@@ -116,7 +119,7 @@ celery-restarts: ## Restart a Celery worker 50 times with SIGHUP beside a busy c
 kill-celery: ## Check Celery's tasks across long outages and 60 kills of the broker and the worker (e2e-celery uses 2)
 	@ANVILMQ_TEST_LEASE=30 ANVILMQ_TEST_KILLS=$${ANVILMQ_TEST_KILLS:-60} $(MAKE) e2e-celery ARGS="-rP -o 'python_files=test_kills.py test_shutdown.py test_troubles.py long_outages.py long_turnover.py' $(ARGS)"
 
-simulation: $(STAMP) ## Simulate 5,000 histories that mix every feature, 50 of them on PostgreSQL (make test runs 144)
+simulation: $(STAMP) ## Simulate 5,000 histories that mix every feature, 50 of them on PostgreSQL (make test runs at least 48)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.simulation $(ARGS)
 

@@ -18,7 +18,7 @@ export VIRTUAL_ENV=$PWD/build/lowest
     --requirement <("$uv" pip freeze --quiet --python .venv | grep -E '^(pytest|hypothesis|cronsim|pydantic|httpx)') \
     fastapi flask opentelemetry-sdk
 
-# `make test` runs every page of the manual. These are the pages that use further dependencies.
+# `make e2e-docs` runs every page of the manual. These are the pages that use further dependencies.
 pages="first-job or back-up or middleware or outbox or secure or test-your or web-servers"
 
 # `make e2e-data` opens the data of every release, so only the latest is opened here.

@@ -25,7 +25,7 @@ jobs:
     - uses: actions/setup-python@v6
       with:
         python-version: ${{ matrix.python }}
-    - run: make test e2e-processes e2e-data PYTHON=python
+    - run: make test e2e-docs e2e-processes e2e-data PYTHON=python
 
   macos:
     runs-on: macos-15
@@ -39,6 +39,6 @@ jobs:
       with:
         python-version: "3.13"
     - name: Run the README, the tutorials and the guides
-      run: make setup PYTHON=python && .venv/bin/pytest tests/e2e/docs
+      run: make e2e-docs PYTHON=python
     - if: ${{ !cancelled() }}
       run: make unit PYTHON=python

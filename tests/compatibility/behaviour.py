@@ -49,7 +49,7 @@ def run(release, arguments):
 
 
 def options_to_omit_unchanged_tests(checkout):
-    """Omit the test files and the examples that are the same today, because `make test` already runs those."""
+    """Omit the test files and the examples that are the same today, because other targets already run those."""
     # The released tests import this module as a plugin, and have their own `tests` package.
     from tests.e2e.docs import snippets
     from tests.support import thorough

@@ -6,10 +6,12 @@ from anvilmq_broker.store.handlers.graphs import slots
 from anvilmq_broker.store.handlers.managing import retry_slots
 from anvilmq_proto.v1.types_pb2 import JobPolicy, JobSpec
 from tests.simulation import history, procedures
-from tests.support import databases
+from tests.support import databases, thorough
 from tests.unit.gateway.harness import PATHS
 
 NEED_BACKUP_MANAGER = {"CreateBackup", "CompactStorage"}
+MOST_HISTORIES = 144
+FEWEST_HISTORIES = MOST_HISTORIES if thorough.IS_ENABLED else 48
 
 
 async def run(seeds, database="memory"):
@@ -28,18 +30,39 @@ def seeds_from(likely_seed):
     return [*range(likely_seed, 160), *range(likely_seed)]
 
 
+def features():
+    """Return everything that the histories must use."""
+    methods = {name for name, path in PATHS.items() if path.startswith("/anvilmq.")}
+    return {
+        *methods,
+        *procedures.NAMES,
+        "fail_over",
+        "overrun",
+        "blocked: CleanupDeferred",
+        *(f"job: {name}" for name in JobSpec.DESCRIPTOR.fields_by_name),
+        *(f"policy: {name}" for name in JobPolicy.DESCRIPTOR.fields_by_name),
+    }
+
+
+def features_used(calls):
+    for method, fields, rejection in calls:
+        if rejection and method not in NEED_BACKUP_MANAGER:
+            continue
+        yield method
+        yield f"blocked: {fields.get('blocked', {}).get('reason')}"
+        if method == "AddJob":
+            yield from (f"job: {name}" for name in fields["job"])
+            yield from (f"policy: {name}" for name in fields["job"]["policy"])
+
+
 @pytest.mark.timeout(2_400)
 async def test_random_histories_use_every_rpc_and_job_option_without_a_fault():
-    calls = await run(range(144))
-    accepted = [
-        (method, fields) for method, fields, rejection in calls if not rejection or method in NEED_BACKUP_MANAGER
-    ]
-    methods = {name for name, path in PATHS.items() if path.startswith("/anvilmq.")}
-    assert {*methods, *procedures.NAMES, "fail_over", "overrun"} - {method for method, _ in accepted} == set()
-    assert "CleanupDeferred" in {fields.get("blocked", {}).get("reason") for _, fields in accepted}
-    jobs = [fields["job"] for method, fields in accepted if method == "AddJob"]
-    assert {name for job in jobs for name in job} == set(JobSpec.DESCRIPTOR.fields_by_name)
-    assert {name for job in jobs for name in job["policy"]} == set(JobPolicy.DESCRIPTOR.fields_by_name)
+    unused = features()
+    for seed in range(MOST_HISTORIES):
+        if seed < FEWEST_HISTORIES or unused:
+            unused -= set(features_used(await run([seed])))
+            print(seed, unused if len(unused) < 8 else len(unused))
+    assert unused == set()
 
 
 def _grant_without_counting_holders(tx, slot, _limits):

@@ -1,4 +1,4 @@
-"""Selects the tests with the `thorough` marker, which are too slow for CI."""
+"""Selects the tests with the `thorough` marker, which are too slow for CI, and the size of random tests."""
 
 import os
 
@@ -14,3 +14,8 @@ def is_omitted(item: pytest.Item) -> bool:
     directory = item.config.invocation_params.dir
     named_files = {(directory / argument.partition("::")[0]).resolve() for argument in item.config.args}
     return item.path.resolve() not in named_files
+
+
+def size(variable: str, default: int) -> int:
+    """Return the number of runs of a random test. Without the variable, `make thorough` doubles the default."""
+    return int(os.environ.get(variable, 2 * default if IS_ENABLED else default))

@@ -1,6 +1,5 @@
 """`@anvilmq/client/bullmq` behaves like BullMQ, and the manual lists whatever it lacks."""
 
-import itertools
 import os
 
 import pytest
@@ -39,11 +38,16 @@ def comparison_broker_url(tmp_path_factory):
         yield broker.url
 
 
-@pytest.mark.parametrize(
-    ("package", "suite"),
-    # BullMQ 6 has no repeat option.
-    [pair for pair in itertools.product(PACKAGES, BULLMQ.suites) if pair != ("bullmq", "repeat.test")],
-)
+def scenarios_on_peers():
+    for suite in BULLMQ.suites:
+        if suite == "repeat.test":
+            yield "bullmq5", suite  # BullMQ 6 has no repeat option.
+        else:
+            yield "bullmq", suite
+            yield pytest.param("bullmq5", suite, marks=pytest.mark.thorough)
+
+
+@pytest.mark.parametrize(("package", "suite"), list(scenarios_on_peers()))
 def test_scenarios_pass_on_bullmq(redis_port, package, suite):
     BULLMQ.run_suite(suite, REDIS_PORT=str(redis_port), PEER_PACKAGE=package)
 

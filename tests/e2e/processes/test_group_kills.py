@@ -25,14 +25,14 @@ from anvilmq_broker.domain.messages.queues import UpdateQueue
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.ipc.client import SocketBroker
 from anvilmq_broker.ipc.link import EngineLost
-from tests.support import bundles
+from tests.support import bundles, thorough
 from tests.support.bundles import QUEUE
 from tests.support.group_history import WHOLE_QUEUE, GroupHistory, Lease, Limits, Pause
 from tests.support.history import Add, AddOutcome, Final, Start
 from tests.support.rules import rule
 from tests.unit.conformance.grouping import HALT, update_queue
 
-KILLS = int(os.environ.get("ANVILMQ_TEST_KILLS", "20"))
+KILLS = thorough.size("ANVILMQ_TEST_KILLS", 10)
 GROUPS = {
     "serial": Limits(),
     "paused": Limits(),

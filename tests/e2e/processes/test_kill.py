@@ -10,11 +10,12 @@ import pytest
 
 from tests.e2e.processes.flow_load import FlowLoad
 from tests.e2e.processes.load import SLOTS, Load
+from tests.support import thorough
 from tests.support.broker_process import BrokerProcess
 from tests.support.history import AddOutcome
 from tests.support.rules import rule
 
-ROUNDS = 7
+ROUNDS = thorough.size("ANVILMQ_TEST_ROUNDS", 4)
 KILLS = (("engine",), ("gateway",), ("engine", "gateway"))
 """The kills in one round. More than this would trigger the supervisor's longer restart delays and its crash limit."""
 ADDS_BETWEEN_KILLS = 30

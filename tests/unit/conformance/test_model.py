@@ -10,13 +10,14 @@ import hypothesis
 import pytest
 from hypothesis import HealthCheck, stateful
 
+from tests.support import thorough
 from tests.support.rules import rule
 from tests.unit.conformance.model import StoreMachine
 from tests.unit.conformance.model_flows import FlowMachine
 from tests.unit.conformance.model_groups import GroupMachine
 from tests.unit.conformance.model_schedulers import SchedulerMachine
 
-RUNS: Final = int(os.environ.get("ANVILMQ_MODEL_RUNS", "60"))
+RUNS: Final = thorough.size("ANVILMQ_MODEL_RUNS", 30)
 SEED: Final = int(os.environ.get("ANVILMQ_MODEL_SEED", "0"))
 STEPS: Final = 60
 

@@ -4,7 +4,6 @@ The calls come from the service descriptors, so a new RPC is covered as soon as 
 run a longer campaign.
 """
 
-import os
 import random
 from contextlib import asynccontextmanager
 
@@ -16,11 +15,12 @@ from anvilmq_broker.gateway.methods import METHODS
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_proto.v1.event_service_pb2 import WatchEventsRequest
 from anvilmq_proto.v1.worker_service_pb2 import WorkRequest
+from tests.support import thorough
 from tests.unit.gateway.harness import Streaming
 from tests.unit.isolation.requests import Requests
 from tests.unit.isolation.teams import Team, authenticator
 
-SEEDS = int(os.environ.get("ISOLATION_SEEDS", "5"))
+SEEDS = thorough.size("ISOLATION_SEEDS", 3)
 CALLS_PER_RPC = 10
 MAX_CALLS_PER_RPC = 200
 """An RPC that has never succeeded gets more calls."""

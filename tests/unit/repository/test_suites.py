@@ -21,7 +21,7 @@ list-E2E_ALONE list-E2E_HOST:
 \t@echo host
 list-E2E_CONTAINERS:
 \t@echo cluster
-setup lint test e2e-processes host:
+setup lint test e2e-docs e2e-processes host:
 \t@true
 cluster:
 \t@sleep 1; exit 1

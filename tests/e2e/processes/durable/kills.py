@@ -1,11 +1,11 @@
 """Settings and retries for tests that kill the broker."""
 
-import os
 from contextlib import suppress
 
 from anvilmq import errors
+from tests.support import thorough
 
-KILLS = int(os.environ.get("ANVILMQ_TEST_KILLS", "20"))
+KILLS = thorough.size("ANVILMQ_TEST_KILLS", 10)
 
 
 async def insist(call, *args, **kwargs):

@@ -1,7 +1,6 @@
 """Random graphs with random failures, cancellations, removals, signals and retries behave like `model_graphs`."""
 
 import json
-import os
 import random
 
 import pytest
@@ -10,11 +9,11 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.flows import CancelFlow, RetryFlow
 from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
 from anvilmq_broker.store.handlers.graphs import progress, waves
-from tests.support import bundles, graphs
+from tests.support import bundles, graphs, thorough
 from tests.support.rules import rule
 from tests.unit.conformance.model_graphs import FINISHED, RUNNING, Model, Step
 
-GRAPHS = int(os.environ.get("ANVILMQ_TEST_GRAPHS", "40"))
+GRAPHS = thorough.size("ANVILMQ_TEST_GRAPHS", 20)
 TIMEOUT_MS = 60_000
 REPORTED = {"held": "waiting_children", "started": "waiting_children", "stopping": "active"}
 

@@ -1,7 +1,6 @@
 """Random nested graphs with clean-up, deadlines and tolerant loops behave like `model_nested_graphs`."""
 
 import json
-import os
 import random
 
 import pytest
@@ -10,11 +9,11 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.flows import CancelFlow, RetryFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob
 from anvilmq_broker.store.handlers.graphs import progress, waves
-from tests.support import bundles, graphs
+from tests.support import bundles, graphs, thorough
 from tests.support.rules import rule
 from tests.unit.conformance.model_nested_graphs import RUNNING, Graph, Node, Step
 
-GRAPHS = int(os.environ.get("ANVILMQ_TEST_GRAPHS", "12"))
+GRAPHS = thorough.size("ANVILMQ_TEST_GRAPHS", 6)
 REPORTED = {"held": "waiting_children", "started": "waiting_children", "stopping": "active"}
 
 
