@@ -51,11 +51,10 @@ class SlotLines:
             return  # It has stopped waiting since the template was read.
         waited_ms = self._now_ms - oldest.wait.since_at_ms
         if runs.waiting >= _LONG_LINE or waited_ms >= _LONG_WAIT_MS:
-            # The broker examines only 1,000 unfinished runs, so a long line can be longer than its count.
-            bound = "at least " if runs.waiting >= _LONG_LINE else ""
-            count = "1 run is" if runs.waiting == 1 else f"{bound}{runs.waiting:,} runs are"
+            # The broker examines only 1,000 unfinished runs, including those that hold slots, so more may wait.
+            count = "1 run is" if runs.waiting == 1 else f"{runs.waiting:,} runs are"
             yield Problem(
-                f"{template}: {count} waiting for a slot, the oldest for {time_text.short(waited_ms)}",
+                f"{template}: at least {count} waiting for a slot, the oldest for {time_text.short(waited_ms)}",
                 f"Raise concurrency.limit, or run `anvilmq job why {oldest.job_id}` to find the holder.",
             )
         cycle = await self._find_cycle(oldest)
