@@ -61,9 +61,10 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> list[report.Result]:
     publish.check_library(options)
     results: _Results = {}
-    for is_slow in slow_disk.DISKS:
-        with slow_disk.simulated(is_slow):
-            for name, jobs in _JOBS.items():
+    # The machine's speed drifts, so each workload runs on both disks before the next one starts.
+    for name, jobs in _JOBS.items():
+        for is_slow in slow_disk.DISKS:
+            with slow_disk.simulated(is_slow):
                 load = WORKLOADS[name].load
                 peer = "groupmq" if load.groups else "bullmq"
                 keys = ("bullmq-layer" if load.drain else "python", f"{peer}-always", peer)
