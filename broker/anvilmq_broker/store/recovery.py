@@ -50,9 +50,10 @@ def recover(db: Database, *, check: bool = True, recount: bool = False) -> tuple
 def _load_cache(db: Database, engine_row: Row) -> Cache:
     """Build the store's in-memory cache from the database and the counters in the engine's row."""
     cache = Cache(*engine_row)
-    # Earlier releases saved the counters when a batch began, so they may not include the numbers that it used.
+    # Earlier releases saved the counters at the start of a batch, so they can lag behind the rows.
     cache.next_number = max(cache.next_number, db.scalar("highest_job_id") + 1)
-    cache.next_event = max(cache.next_event, db.scalar("highest_event") or 1)
+    after_last_event = db.scalar("highest_event") or 1  # An empty event log starts at 1.
+    cache.next_event = max(cache.next_event, after_last_event)
     cache.counts = dict(db.run("all_counts"))
     for queue_id, name, controls in queue_rows.load_all(db):
         # A deleted (obliterated) queue keeps its row. Skip the query for its next due job, unless it has jobs again.
@@ -62,8 +63,9 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
         queue = Queue(queue_id, name, next_ready_at)
         cache.add_queue(queue)
         cache.set_controls(queue, controls)
-    cache.deferred = cache.deferred.load(db)
+    cache.deferred = cache.deferred.load(db)  # Work that was left for later transactions.
     cache.restore_held_at_ms = int(db.scalar("get_restore_hold") or 0)
+    # The jobs whose end may free a concurrency slot, and the flows whose clean-up may await one.
     cache.run_slot_watches = {number for (number,) in db.run("all_slot_watches")}
     cache.waiting_cleanups = {flow for (flow,) in db.run("flows_with_nested_slots")}
     cache.group_counts = dict(db.run("all_group_counts"))

@@ -52,6 +52,7 @@ def print_tree(cli: Cli, flow: GetFlowResponse, *, fold: bool = True, as_steps: 
     for line in lines(flow, cli.now_ms(), fold=fold, as_steps=as_steps):
         cli.terminal.out(line if max_width is None else tables.truncate(escape_controls(line), max_width))
     if not flow_steps.is_graph(flow.root):
+        # A tree of jobs ends with its job counts. A graph is shown only as a table of its steps.
         cli.terminal.out(progress_line(flow))
 
 

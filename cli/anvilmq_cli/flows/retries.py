@@ -62,8 +62,9 @@ async def retry(
             root = (await step_lookup.fetch(admin, flow_id)).root
             request = RetryJobRequest(job_id=step_lookup.named(root, first_step))
         request.reset_attempts = reset_attempts
-        # Raise if the retry needs files from a deleted workspace. The error's advice ends with `retry_from` and a step.
-        await lost_files.check(admin, request, retry_from="use --from")
+        # Raise if the retry needs files that earlier steps left in a workspace that is now deleted.
+        advice = "use --from"  # The error appends a step's name.
+        await lost_files.check(admin, request, retry_from=advice)
         if dry_run:
             _print_plan(cli, await retry_plans.fetch(admin, request), flow_id)
         elif isinstance(request, RetryJobRequest):
@@ -93,7 +94,7 @@ def _flow_request(cli: Cli, flow_id: str, done_steps: list[str], results: list[s
 
     request = RetryFlowRequest(flow_id=flow_id)
     retry_plans.set_done(request, done_steps)
-    # A request can carry only one result. Both errors about that give this way to supply results for several steps.
+    # A request can carry only one result. This error text tells users how to supply several.
     remedy = (
         "pause the later steps' queues, because every result restarts those steps. Then mark the steps without "
         "--result, give each its result with a command of its own, and resume the queues"

@@ -96,8 +96,9 @@ def retry(
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
         """Retry one job and pass on its warnings, and return its outcome and the number of jobs affected."""
         request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
-        # Raise if the retry needs files from a deleted workspace. The error's advice ends with `retry_from` and a step.
-        await lost_files.check(admin, request, retry_from="use `anvilmq flow retry --from` with the step")
+        # Raise if the retry needs files that earlier steps left in a workspace that is now deleted.
+        advice = "use `anvilmq flow retry --from` with the step"  # The error appends a step's name.
+        await lost_files.check(admin, request, retry_from=advice)
         response = await admin.retry_job(request)
         if response.pinned_templates:
             warn(f"job {job_id}: {job_reasons.repinned(response.pinned_templates)}")
@@ -224,7 +225,16 @@ class ActionRunner:
         return self._report.confirm(count, ask=ask, dry_run=dry_run, is_capped=is_capped)
 
     async def _preview_skips(self, request: FilterRequest, *, dry_run: bool) -> int | None:
-        """Find the jobs that a retry or redrive skips. Return the number of matches if the broker can process them."""
+        """Ask the broker which jobs a retry or redrive will skip, remember them, and warn the user.
+
+        It skips a job if its handler ran steps after the failure, such as a rollback (compensated),
+        or if its workflow has continued without it (handled). If the broker cannot give a preview,
+        this turns off `request.skip_compensated`.
+
+        Returns:
+            The number of matching jobs. It is None if there was no preview, or if the output lists
+            job IDs, because the CLI must then process the jobs one by one.
+        """
         if not isinstance(request, RetryJobsRequest | RedriveJobsRequest):
             return None
         try:
@@ -292,9 +302,18 @@ class ActionRunner:
             raise failures.exceptions[0] from None
 
     async def _process_one(self, job_id: str, *, report_all: bool) -> None:
+        """Apply the action to one job and count the outcome, unless the preview said to skip it.
+
+        The preview lists the jobs whose handlers ran steps after the failure (`_compensated`), and
+        those whose workflows have continued without them (`_handled`). With `report_all`, every
+        missing or refused job gets its own error message.
+        """
         try:
-            find_resumed = self._action.resumed_job if self._compensated or self._handled else None
-            resumed_id = await find_resumed(self._admin, job_id) if find_resumed else job_id
+            resumed_id = job_id
+            has_jobs_to_skip = self._compensated or self._handled
+            if has_jobs_to_skip and self._action.resumed_job:
+                # A redrive is given a dead letter, but the preview lists the failed job behind it.
+                resumed_id = await self._action.resumed_job(self._admin, job_id)
             if resumed_id in self._compensated:
                 self._report.counts[SKIPPED] += 1
                 self._report.warn_of_compensated([resumed_id])

@@ -121,15 +121,18 @@ def _run_source(cache: Cache, db: Database, root: JobRef, queue: str, allowed: l
     The result is empty if the flow has no template, or unless the caller may access every queue of the flow and of
     its template, because the parameters can reach any of them.
     """
-    for name, *details in db.run("flow_source", root.number):  # There is at most one row.
-        edges = db.run("flow_edges", root.number) if allowed is not None else []
-        queues = {queue, *(cache.queue_names[queue_id] for _, _, queue_id in edges)}
-        rejection = queue_scope.check_queues(sorted(queues), allowed) or definition_scopes.check_template(
-            db, name, allowed
-        )
-        if rejection is None:
-            return RunSource(name, *details)
-    return RunSource()
+    rows = db.run("flow_source", root.number)
+    if not rows:
+        return RunSource()
+    name, *details = rows[0]
+    # `allowed` is None if the caller may access all queues, so the flow's need not be listed.
+    edges = db.run("flow_edges", root.number) if allowed is not None else []
+    queues = {queue, *(cache.queue_names[queue_id] for _, _, queue_id in edges)}
+    if queue_scope.check_queues(sorted(queues), allowed) is not None:
+        return RunSource()
+    if definition_scopes.check_template(db, name, allowed) is not None:
+        return RunSource()
+    return RunSource(name, *details)
 
 
 class _Progress(msgspec.Struct):

@@ -57,13 +57,14 @@ def explain(db: Database, job: Job) -> Wait | None:
 def explain_slot(cache: Cache, db: Database, job: Job, allowed: list[str] | None) -> Wait | None:
     """Describe the wait for a concurrency slot that is holding a node back, or return None if there is none.
 
-    The waiter is the node itself or a graph around it.
+    The node itself or a graph around it may be waiting. If several are, the outermost is described.
     """
     may_have_waiters = bool(cache.run_slot_watches)
     around = db.run("slots_around", job.number) if may_have_waiters else []
     waiting = [graph for graph, _, held in around if not held]
-    # The outermost waiter has the lowest number. No job has the number 0, so that finds nothing.
-    outermost = min(waiting, default=0)
+    if not waiting:
+        return None
+    outermost = min(waiting)  # A parent has a lower job number than its children.
     return _slot_waits(cache, db, waiting, allowed).get(outermost)
 
 

@@ -26,6 +26,10 @@ MAX_SCANNED_BYTES: Final = 32 << 20
 
 
 def get_template(db: Database, query: GetTemplate) -> TemplateFound | Rejection:
+    """Return a template with its run counts, its last run, and the queues that its runs use.
+
+    The queues include those of nested templates.
+    """
     if (rejection := definition_scopes.check_template(db, query.name, query.allowed)) is not None:
         return rejection
     stored = template_rows.find(db, query.name)

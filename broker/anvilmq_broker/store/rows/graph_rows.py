@@ -57,11 +57,15 @@ def definitions(db: Database, numbers: Sequence[int]) -> dict[int, NewNode]:
 
 
 def make_failure_fatal(db: Database, number: int) -> None:
-    """Make a node's failure fail every graph around it, whichever of their steps are optional or tolerate failures."""
-    path = [node for _, node, *_ in db.run_each("failure_paths", [number])]
-    for step, node in definitions(db, [number, *path]).items():
-        required = replace(graph.step_of(node), optional=False, max_failures=None)
-        db.run("require_graph_step", step, *encode(replace(node, step=required)))
+    """Make a node's failure fail every graph around it.
+
+    This rewrites the stored definitions of the node and of the steps that contain it, so that none
+    is optional or tolerates failed items.
+    """
+    enclosing = [step_number for _, step_number, *_ in db.run_each("failure_paths", [number])]
+    for step_number, definition in definitions(db, [number, *enclosing]).items():
+        required = replace(graph.step_of(definition), optional=False, max_failures=None)
+        db.run("require_graph_step", step_number, *encode(replace(definition, step=required)))
 
 
 def infos(db: Database, root: int) -> dict[int, tuple[str, StepInfo]]:

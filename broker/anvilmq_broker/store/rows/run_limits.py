@@ -74,9 +74,9 @@ def render(db: Database, spec: TemplateSpec, runs: Sequence[int]) -> dict[int, R
     limit = spec.concurrency
     assert limit is not None
     if not runs or not list(substitution.names(limit.key)):
-        # The key has no placeholders, or there are no runs, so no real parameters or run are needed.
-        unused_run = template.Run(id="", at_ms=0)
-        return dict.fromkeys(runs, template.limit_for_run(spec, {}, unused_run))
+        # A key without variables is the same for every run, so render it once with dummy inputs.
+        dummy_run = template.Run(id="", at_ms=0)
+        return dict.fromkeys(runs, template.limit_for_run(spec, {}, dummy_run))
     definitions = graph_rows.definitions(db, runs)
     zone_of_scheduler = cache(partial(_zone_of, db))
     limits = {}
@@ -113,16 +113,17 @@ def count_runs(db: Database, stored: template.Template) -> RunCounts:
         return RunCounts()
     rows = db.run_each("slots_of_graphs", runs)
     actual_slots = {number: slot for number, slot, _ in rows}
-    counted = 0
+    within_limit = 0
     for number, limit in render(db, stored.spec, list(actual_slots)).items():
         if isinstance(limit, RunLimit) and slots.digest(limit) == actual_slots[number]:
-            counted += 1
+            within_limit += 1
     waiting = [number for number, _, held in rows if not held]
     oldest_id = ""
     if waiting:
         oldest = min(waiting)
         oldest_id = ids.encode(db.scalar("job_created_ms", oldest), oldest)
-    return RunCounts(len(runs) - counted, len(waiting), oldest_id)
+    outside_limit = len(runs) - within_limit
+    return RunCounts(outside_limit, len(waiting), oldest_id)
 
 
 def _unfinished_runs(db: Database, name: str) -> list[int]:

@@ -65,7 +65,8 @@ def describe(db: Database, stored: template.Template) -> TemplateRecord:
     old = {revision: count for revision, count in counts.items() if revision not in ("", stored.revision)}
     # Count the runs that wait for a slot, and the `uncounted` ones, which are outside the current concurrency limit.
     limited = run_limits.count_runs(db, stored) if stored.spec.concurrency else run_limits.RunCounts()
-    # Only a template that a Kubernetes resource manages has a spec hash. For any other, it is "".
+    # If a Kubernetes resource manages the template, each revision ends with a hash of that
+    # resource's spec. Other revisions give "", which is dropped.
     old_spec_hashes = sorted(set(map(_spec_hash, old)) - {""})
     runs = TemplateRuns(
         unpinned=counts[""],

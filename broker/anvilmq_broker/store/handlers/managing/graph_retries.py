@@ -111,6 +111,7 @@ class StoredGraph:
                 return rejection
         chosen = self._choose(targets)
         chosen_and_ancestors = {node for number in chosen for node in self._path(number)}
+        # A graph that is stopping its steps or running its clean-up steps must finish that first.
         if (owner := self._find_cleaning(chosen_and_ancestors)) is not None:
             return rejections.cleaning_up(owner)
 
@@ -119,7 +120,8 @@ class StoredGraph:
         removed = self._descendants(restarted)
         reopened = {number for number in chosen_and_ancestors if self.jobs[number].terminal}
         removed_numbers = {job.number for job in removed}
-        affected = ((chosen | reopened | restarted) & self.jobs.keys()) - removed_numbers
+        still_stored = self.jobs.keys()  # Retention may have deleted some steps.
+        affected = ((chosen | reopened | restarted) & still_stored) - removed_numbers
         candidates = [self.jobs[number] for number in sorted(affected)]
         # A step that is still waiting for its dependencies has nothing to reset.
         to_reset = [job for job in candidates if _has_progressed(job)]
@@ -187,8 +189,10 @@ class StoredGraph:
         runs = {}
         for job in resumed:
             steps = self._steps[job.number].values()
-            is_finished_graph = job.terminal and steps and not any(map(self._is_tree_root, steps))
-            if not is_finished_graph:
+            if not job.terminal or not steps:
+                continue
+            # A template that is a plain tree runs as one step, which is the root of that tree.
+            if any(map(self._is_tree_root, steps)):
                 continue
             if name := self._template_name(job.number):
                 runs[job.number] = ReopenedRun(name, list(self._members(job.number)))
@@ -249,11 +253,14 @@ class StoredGraph:
     def _current_templates(
         self, resumed: set[int], reset: set[int], removed: set[int]
     ) -> dict[int, Template | None] | Rejection:
-        """Return the template that each graph continues with after a retry, by job number (rule 9.13).
+        """Return the template that each resumed graph switches to, by job number (rule 9.13).
 
-        A pinned run keeps the revisions of its nested templates, instead of following later edits. The graphs nested in
-        it inherit those revisions, so their value is None, as it is for a graph without a template. The retry is
-        rejected if a run requires another version, or if a pinned run needs a step that its template has lost.
+        A template can pin its runs, which then ignore later edits to it and its nested templates.
+        A graph inside a pinned run inherits that pin, and has nothing to switch to. Its value is
+        None, as is that of a graph without a template.
+
+        The retry is rejected if a run was started with a required version that is no longer
+        current, or if a pinned graph has yet to run a step that its template no longer defines.
 
         Args:
             resumed: The nodes that the retry continues without restarting them.
@@ -313,13 +320,22 @@ class StoredGraph:
         return Rejection("JOB_STATE", f"{describe_version(name, current, required)}; restore it, or start a new run")
 
     def _check_retained(self, target: Job) -> Rejection | None:
-        """Reject a retry after retention has deleted jobs, because their absence would count as a failure."""
+        """Reject a retry if retention has deleted part of the graphs around `target`.
+
+        The retry reopens those graphs, which would then count a missing step as a failure.
+        """
         path = [self.jobs[number] for number in self._path(target.number)]
         completed = (job.number for job in path if job.state is State.COMPLETED)
-        is_whole = all(step in self.jobs for number in completed for step in self._steps[number].values())
-        is_whole &= all(job.number in self._step_infos for job in path if job.is_jobless)
-        is_attached = path[-1].level == 1 or path[-1].called
-        return None if is_whole and is_attached else rejections.graph_incomplete(target)
+        steps_of_completed = (step for number in completed for step in self._steps[number].values())
+        has_steps = all(step in self.jobs for step in steps_of_completed)
+        # A jobless node, such as a graph or a loop, has no handler and runs from its definition.
+        has_definitions = all(job.number in self._step_infos for job in path if job.is_jobless)
+        # The path ends at the root (level 1) or at a called job, unless an ancestor was deleted.
+        outermost = path[-1]
+        has_ancestors = outermost.level == 1 or outermost.called
+        if has_steps and has_definitions and has_ancestors:
+            return None
+        return rejections.graph_incomplete(target)
 
     def _find_cleaning(self, path: set[int]) -> Job | None:
         """Return a graph that has stopped its steps or is cleaning up after them, if the retry would reset one."""
@@ -342,23 +358,36 @@ class StoredGraph:
         was_stopped |= parent.finish_reason in (FinishReason.DEADLINE_EXCEEDED, FinishReason.SLOT_TIMEOUT)
         for number in self._children[parent.number]:
             job = self.jobs[number]
-            is_failure = job.state in _UNSUCCESSFUL
-            is_step = job.number in self._step_names
+            is_step = number in self._step_names
             if is_step:
-                was_interrupted = was_stopped and job.state is not State.FAILED
-                optional = self._step_infos[job.number].optional and not was_interrupted
-                is_being_cancelled = job.cancel_requested and not job.terminal
-                state = State.CANCELLED if is_being_cancelled else job.state
-                outcome = step_rules.Outcome(
-                    job.number, name="", optional=optional, state=state, reason=job.finish_reason
-                )
-                is_failure = outcome.counts_as_failed
+                is_failure = self._step_counts_as_failed(job, parent_was_stopped=was_stopped)
+            else:
+                is_failure = job.state in _UNSUCCESSFUL
             if is_failure:
                 yield job.number
             # An unfinished jobless node, such as a running graph or loop, can already have failed children.
             may_contain_failures = is_failure if job.terminal else job.is_jobless
             if may_contain_failures:
                 yield from self._failures(job)
+
+    def _step_counts_as_failed(self, step: Job, *, parent_was_stopped: bool) -> bool:
+        """Return whether a step's outcome fails its graph, so that a retry must run it again.
+
+        A step that is being cancelled is treated as already cancelled. If its parent was stopped,
+        even an optional step is treated as required, unless it had already failed.
+        """
+        was_interrupted = parent_was_stopped and step.state is not State.FAILED
+        optional = self._step_infos[step.number].optional and not was_interrupted
+        is_being_cancelled = step.cancel_requested and not step.terminal
+        state = State.CANCELLED if is_being_cancelled else step.state
+        outcome = step_rules.Outcome(
+            step.number,
+            name="",
+            optional=optional,
+            state=state,
+            reason=step.finish_reason,
+        )
+        return outcome.counts_as_failed
 
     def _skipped_siblings(self, number: int) -> list[int]:
         """Return the items that a loop skipped after too many failures, if this is one of its items."""
@@ -384,6 +413,7 @@ class StoredGraph:
         return self._step_infos[number].kind if number in self._step_infos else StepKind.JOB
 
     def _is_tree_root(self, number: int) -> bool:
+        """Return whether a step is the root job of a template that is a plain tree of jobs."""
         return (
             number in self._step_infos
             and self._kind(number) is StepKind.JOB

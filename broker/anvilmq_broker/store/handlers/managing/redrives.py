@@ -89,7 +89,8 @@ def _retry(
 ) -> RedrivenJob | Rejection:
     """Retry the failed job itself, so that it keeps its ID, its place in a flow and its saved steps.
 
-    `letter` is its follow-up job, and `body` is the payload to use if that was edited. This appends to `effects`.
+    `letter` is the dead letter that reports the failure, and `body` is its payload. If a user has
+    edited the letter, the failed job gets that payload first. This appends to `effects`.
     """
     if failed.state not in (State.FAILED, State.CANCELLED):
         # Someone has already retried it, so it must not run a second time.
@@ -103,8 +104,9 @@ def _retry(
         if isinstance(outcome, Rejection):
             return outcome
         effects += more
-    assert isinstance(outcome, RetriedJob), "the last outcome is that of the retry"
-    return RedrivenJob(failed.ref, failed.queue, outcome.state, outcome.later_steps, outcome.warnings)
+    retry, _ = retry_result
+    assert isinstance(retry, RetriedJob), "a rejection was returned above"
+    return RedrivenJob(failed.ref, failed.queue, retry.state, retry.later_steps, retry.warnings)
 
 
 def _add(tx: Transaction, body: Body, chain: Chain, effects: list[Effect]) -> RedrivenJob | Rejection:

@@ -31,10 +31,11 @@ _MAX_OTHER_FAILED: Final = 100
 
 
 def retry_job(tx: Transaction, command: RetryJob) -> Applied:
-    """Queue a finished job to run again."""
+    """Queue a finished job to run again, and return its new state and any warnings."""
     plan = retry_plans.for_job(tx, command)
     if isinstance(plan, Rejection):
         return Applied(plan, [])
+    # Warn about the steps that a durable handler ran after the failure, such as a rollback.
     later_steps = retry_plans.later_steps(tx, plan)
     effects = apply(
         tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts, lifo=command.lifo
@@ -42,7 +43,8 @@ def retry_job(tx: Transaction, command: RetryJob) -> Applied:
     # Advance the graphs now, so that the response shows whether a retried step was released or is still held.
     effects += progress.advance(tx)
     retried = tx.load(command.ref)
-    # Restarting the root of a nested tree replaces it with a new job. The old ID is reported as waiting for children.
+    # The job is gone if it was the root of a template's tree of jobs, because a restart deletes
+    # that tree and creates it again. Report it as waiting for its children.
     state = retried.state if retried else State.WAITING_CHILDREN
     return Applied(RetriedJob(state, later_steps, plan.pinned_templates, plan.slots.warnings), effects)
 
@@ -108,13 +110,17 @@ def _summarize(tx: Transaction, plan: Plan) -> RetriedFlow:
 
 
 def _other_failed_steps(plan: Plan) -> list[Job]:
-    """Return the graph steps that started, then failed or were cancelled, and that the plan does not mark as done."""
+    """Return the failed and cancelled graph steps of a plan, except those that it marks as done.
+
+    Steps that never started or were skipped are left out.
+    """
     done = {step.number for step in plan.done}
     steps = []
     for reset in plan.chosen:
         for job in (*reset.jobs, *reset.removed):
-            is_failed_or_cancelled = job.state > State.COMPLETED
-            is_unsuccessful = is_failed_or_cancelled and job.finish_reason not in step_rules.SKIPPED
+            is_failed_or_cancelled = job.state in (State.FAILED, State.CANCELLED)
+            was_skipped = job.finish_reason in step_rules.SKIPPED
+            is_unsuccessful = is_failed_or_cancelled and not was_skipped
             is_started_step = job.graph_flags and job.starts
             if is_started_step and is_unsuccessful and job.number not in done:
                 steps.append(job)
@@ -124,7 +130,8 @@ def _other_failed_steps(plan: Plan) -> list[Job]:
 def apply(tx: Transaction, plan: Plan, **options: bool) -> list[Effect]:
     """Carry out a checked plan and return its effects. `options`, such as `reset_attempts`, go to `lifecycle.retry`.
 
-    This stores the runs' new concurrency limits, requeues the jobs of each reset, and takes the slots that cannot wait.
+    This stores the runs' new concurrency limits and requeues the jobs of each reset. It then takes
+    a concurrency slot for each run that cannot queue for one, because a job in it starts at once.
     """
     effects: list[Effect] = []
     retry_slots.renew(tx, plan.slots.renewals)
@@ -146,7 +153,10 @@ def apply(tx: Transaction, plan: Plan, **options: bool) -> list[Effect]:
 
 
 def _discard_progress(tx: Transaction, reset: Reset) -> list[Effect]:
-    """Delete the children, steps and checkpoints of the restarted jobs, and return the effects.
+    """Discard the stored state that a reset's jobs must not reuse, and return the effects.
+
+    Restarted jobs lose their children, steps, checkpoints and concurrency slots. Resumed graphs
+    switch from their old template revisions to the current ones.
 
     Jobless nodes, such as approvals, are those that no worker runs. They lose their signals and decisions even if they
     are not restarted, so an approval is asked for again.
@@ -169,11 +179,12 @@ def _discard_progress(tx: Transaction, reset: Reset) -> list[Effect]:
 
 
 def _switch_to_current_templates(tx: Transaction, reset: Reset) -> None:
-    """Replace the records of which templates a reset's graphs use, so that they continue with the current revisions.
+    """Make the graphs that a retry resumes use the current revisions of their templates.
 
-    A restarted graph only loses its records here, because it starts from scratch.
+    `template_uses` stores which revisions each graph uses. A resumed graph gets new rows there. A
+    restarted graph only loses its rows, because it looks its template up when it starts again.
     """
-    if reset.graphs:
+    if reset.graphs:  # This is empty for a retry of ordinary jobs.
         template_uses.end(tx.db, sorted({*reset.templates, *reset.restarted}))
     for number, template in reset.templates.items():
         if template is not None:
@@ -229,5 +240,5 @@ def _wait_for_children(
                 continue
             if child in retried or flow.waits_for(State(state), failure_policy):
                 pending[parent] += 1
-                changes.held[parent, child] = True
+                changes.held[parent, child] = True  # A held edge makes the parent wait.
     return pending

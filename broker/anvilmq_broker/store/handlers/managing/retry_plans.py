@@ -239,6 +239,7 @@ def _plan_calls(
 
 
 def _graphs_by_flow(jobs: Sequence[Job]) -> dict[JobRef, list[Job]]:
+    """Group the jobs that are nodes of graphs by their flow, and leave out the other jobs."""
     by_flow = defaultdict[JobRef, list[Job]](list)
     for job in jobs:
         if job.graph_flags and job.flow is not None:

@@ -180,18 +180,23 @@ class _Runs:
     def check_room(self, needed: Mapping[int, Job], reopened: Mapping[int, ReopenedRun]) -> Rejection | None:
         """Return a rejection unless every run in `needed` can take its slot at once.
 
-        `needed` maps each of those runs to its job that cannot wait. Other reopened runs compete for the slots.
+        Args:
+            needed: The runs that cannot queue for a slot. Each maps to a retried job inside it
+                that would start immediately, which the rejection names.
+            reopened: All the runs that the retry reopens. They compete for the same slots.
         """
-        limits_by_slot = defaultdict[str, list[RunLimit]](list)  # One entry for each run that wants the slot.
+        # By slot, one entry for each run that wants it: how many holders that run's limit allows.
+        capacities_by_slot = defaultdict[str, list[int]](list)
         for number in {*needed, *reopened}:
             if limit := self.missing_slot(number):
-                limits_by_slot[slot_rules.digest(limit)].append(limit)
-        blocked_jobs = {slot_rules.digest(self.limits[number]): job for number, job in needed.items()}
-        for slot, job in blocked_jobs.items():
-            # `missing_slot` returns only limits that still apply, so `_max_holders` is never None here.
-            max_holders = min(self._max_holders(limit) or 0 for limit in limits_by_slot[slot])
-            competing_runs = len(limits_by_slot[slot])
-            if not slots.has_room(self._tx, slot, competing_runs, max_holders):
+                capacity = self._max_holders(limit)
+                assert capacity is not None, "missing_slot returns only limits that still apply"
+                capacities_by_slot[slot_rules.digest(limit)].append(capacity)
+        job_by_slot = {slot_rules.digest(self.limits[run]): job for run, job in needed.items()}
+        for slot, job in job_by_slot.items():
+            capacities = capacities_by_slot[slot]
+            competing_runs = len(capacities)
+            if not slots.has_room(self._tx, slot, competing_runs, max_holders=min(capacities)):
                 return rejections.slot_unavailable(job)
         return None
 
@@ -201,7 +206,11 @@ class _Runs:
 
 
 def renew(tx: Transaction, renewals: Mapping[int, Renewal]) -> None:
-    """Store the new concurrency limits of runs, and update the slot headers of their jobs and step definitions."""
+    """Store the new concurrency limits of runs in their step definitions.
+
+    Each job of a run has a header that names the run's slot. If the slot changes, that header is
+    replaced both in the step definitions and in the jobs that already exist.
+    """
     if not renewals:
         return
     header_changes = _header_changes(renewals)
@@ -223,7 +232,10 @@ def renew(tx: Transaction, renewals: Mapping[int, Renewal]) -> None:
 
 
 def _header_changes(renewals: Mapping[int, Renewal]) -> dict[int, dict[str, str | None]]:
-    """Return the header changes, by job number, for the runs that move to another slot. None removes a header."""
+    """Return the header changes, by job number, for the runs that move to another slot.
+
+    Each job of a run has a header that names the run's slot. A value of None removes a header.
+    """
     changes = defaultdict[int, dict[str, str | None]](dict)
     for run, old, new, members in renewals.values():
         if old and new and slot_rules.digest(old) == slot_rules.digest(new):

@@ -38,8 +38,9 @@ def describe(tx: Transaction, nodes: Sequence[Job]) -> Messages:
     unfinished_cleanups = []
     failed = []
     for node in waiting:
-        has_completed = node.starts and node.number not in errors
-        if node.graph_flags & CLEANUP and not has_completed:
+        # A step that started and left no error had completed before the retry reset it.
+        had_completed = node.starts and node.number not in errors
+        if node.graph_flags & CLEANUP and not had_completed:
             unfinished_cleanups.append(node)
         if node.number in errors:
             failed.append(node)

@@ -146,7 +146,9 @@ def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
     order = {number: at for at, number in enumerate(numbers)}
     freed: dict[int, int] = {}  # By parent, the number of its children that completed.
     last: dict[int, int] = {}  # By parent, the position in `numbers` of the last of those children.
-    possible_roots = dict.fromkeys(numbers, _COMPLETED)  # The final state of each job that no parent was waiting for.
+    # The final state of each job that may be the root of a run. The loop removes the jobs that a
+    # parent was waiting for, and `template_results.record` ignores any other job that is no root.
+    possible_roots = dict.fromkeys(numbers, _COMPLETED)
     for parent, child in db.run_each("free_edges", numbers):
         possible_roots.pop(child, None)
         freed[parent] = freed.get(parent, 0) + 1
