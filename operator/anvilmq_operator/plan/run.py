@@ -64,7 +64,7 @@ def decide(resource: model.Resource, broker: BrokerView, template: TemplateView,
     if is_finished(resource):
         return Step(status=_add_missing_stalled_condition(resource, now_ms), expires_ms=_expires_ms(resource))
     if resource.is_paused:
-        # Without `is_unfinished`, the status would be neither Reconciling nor Stalled: a success, to Helm and Flux.
+        # `is_unfinished` keeps Helm and Flux from treating the paused run as a success.
         return Step(status=view.paused_status(resource, now_ms, is_unfinished=True))
     if flow_id(resource):
         return Step()  # The flow is running, and the poller updates its status.
@@ -81,7 +81,7 @@ def decide(resource: model.Resource, broker: BrokerView, template: TemplateView,
             return step
         obstacle = view.template_obstacle(template)
         if obstacle is None and template.applying_nested:
-            # The broker would start the run from that template's previous spec.
+            # Wait, or the broker would use the nested template's previous spec for this run.
             message = f"the nested FlowTemplate {template.applying_nested} is being applied"
             obstacle = Reason.TEMPLATE_NOT_READY, message
     if obstacle is not None:
@@ -313,13 +313,17 @@ def is_terminal(state: int) -> bool:
 
 
 def _status_after_cluster_restore(resource: model.Resource, now_ms: int) -> dict[str, Any] | None:
-    """Rebuild the status of a FlowRun that was restored from a backup. Return None for a new FlowRun."""
+    """Rebuild the status of a FlowRun that was restored from a backup of the cluster.
+
+    A restore drops the status, but keeps the RUN_RECORD annotation, which has the run's flow ID
+    and outcome. Returns None if the annotation shows neither, as for a new FlowRun.
+    """
     try:
         earlier = msgspec.json.decode(resource.annotations.get(model.RUN_RECORD, ""), type=Record)
     except msgspec.DecodeError:
         return None
     if earlier.name != resource.key.name:
-        return None
+        return None  # This is a renamed copy of another FlowRun, so it must run again.
     if earlier.outcome is not None and earlier.outcome in {Reason.SUCCEEDED, *UNSUCCESSFUL}:
         status = finished(
             resource, earlier.outcome, earlier.message, now_ms, conditions.parse_ms(earlier.completion_time)
@@ -329,11 +333,14 @@ def _status_after_cluster_restore(resource: model.Resource, now_ms: int) -> dict
 
 
 def _add_missing_stalled_condition(resource: model.Resource, now_ms: int) -> dict[str, Any] | None:
-    """Update the status of a run that failed under version 0.1, which did not set Stalled."""
-    main = conditions.find(resource.status, Condition.SUCCEEDED)
-    if main["reason"] not in UNSUCCESSFUL or conditions.is_true(resource.status, Condition.STALLED):
+    """Return a failed run's status with the Stalled condition added, which version 0.1 did not set.
+
+    Returns None if the run did not fail, or already has the condition.
+    """
+    outcome = conditions.find(resource.status, Condition.SUCCEEDED)
+    if outcome["reason"] not in UNSUCCESSFUL or conditions.is_true(resource.status, Condition.STALLED):
         return None
-    desired = conditions.stalled(Condition.SUCCEEDED, Reason(main["reason"]), main["message"])
+    desired = conditions.stalled(Condition.SUCCEEDED, Reason(outcome["reason"]), outcome["message"])
     return view.with_conditions(resource, desired, now_ms)
 
 

@@ -95,10 +95,10 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 def progress(members: Collection[Member], policy: Policy, now_ms: int) -> Progress:
-    """Decide which Brokers can start a turn, which get the image without one, and whether failures stop the upgrade.
+    """Decide which Brokers can start a turn, and which get the image without one.
 
-    There is a limited number of *places*. A turn takes one when it starts, and keeps it until it succeeds, so failed
-    turns can use them all up.
+    There is a limited number of *places*. A turn takes one when it starts, and keeps it until it
+    succeeds. The upgrade is stopped if failed turns fill every place and no turn is still running.
     """
     started = [member for member in members if _phase(member, policy) is not None]
     is_proven = any(_phase(member, policy) is Phase.SUCCEEDED for member in started)
@@ -126,12 +126,13 @@ def progress(members: Collection[Member], policy: Policy, now_ms: int) -> Progre
         places = 1
     free_places = max(0, places - len(unfinished) - len(retries))
     next_turns = retries | {member.namespace for member in eligible[:free_places]}
+    is_proof_required = not is_proven and policy.limit != 0
     can_be_proven = bool(unfinished or next_turns)
     # Bystanders wait for the image to be proven, unless no Broker could prove it.
-    if can_be_proven and not is_proven and policy.limit != 0:
+    if is_proof_required and can_be_proven:
         bystanders = set()
     is_stopped = len(failed) >= places and len(failed) == len(unfinished)
-    is_proof_awaited = bool(waiting) and not is_proven and policy.limit != 0
+    is_proof_awaited = bool(waiting) and is_proof_required
     return Progress(is_proven, is_stopped, frozenset(next_turns), frozenset(bystanders), is_proof_awaited)
 
 
@@ -144,18 +145,20 @@ def decide(member: Member, state: Progress, policy: Policy, now_ms: int, *, is_r
         return Decision(member.pinned_image, _turn_after_pinning(member, state, policy, now_ms))
     is_outdated = _is_outdated(member, policy)
     phase = _phase(member, policy)
-    is_unpinned = member.was_pinned and not member.pinned_image
+    is_newly_unpinned = member.was_pinned and not member.pinned_image
+    # From here on, a pinned image is the default image.
     is_newly_pinned_to_default = bool(member.pinned_image) and phase is None
-    if is_outdated and (is_unpinned or is_newly_pinned_to_default):
+    if is_outdated and (is_newly_unpinned or is_newly_pinned_to_default):
         # An edit of spec.image takes effect at once. It counts as a turn, which lets a user choose the first Broker.
         can_prove = member.is_healthy and not member.is_absent
         return Decision(policy.image, _enter(Phase.BACKING_UP, policy, now_ms) if can_prove else None)
     if phase is not None:
-        # The turn has started. Running on a replaced volume, as after a restore, does not show that the image can open
-        # existing data, so it must not count as the first success that other Brokers are waiting for.
+        # The turn has started. It succeeds once the Broker runs the image, with one exception.
+        # A replaced volume, as after a restore, does not show that the image can open existing
+        # data, so it cannot give the first success that other Brokers are waiting for.
         would_be_false_proof = member.has_new_volume and state.is_proof_awaited
         has_succeeded = is_running and not is_outdated and not would_be_false_proof
-        return Decision(policy.image, _advance_turn(member, policy, now_ms, is_running=has_succeeded))
+        return Decision(policy.image, _advance_turn(member, policy, now_ms, has_succeeded=has_succeeded))
     if not is_outdated or member.namespace in state.bystanders:
         return Decision(policy.image)
     if member.namespace in state.next_turns:
@@ -191,7 +194,8 @@ def is_in_turn(member: Member, policy: Policy) -> bool:
 def has_failed(member: Member, policy: Policy, now_ms: int) -> bool:
     """Return whether a Broker's turn has failed.
 
-    An absent Broker's turn may never be moved to the Failed phase, so it counts as failed once it has timed out.
+    The status of an absent Broker, such as a paused one, might not be updated. So its turn counts
+    as failed once it has timed out, even though its recorded phase is still Restarting.
     """
     if member.is_absent and _is_overdue(member, policy, now_ms):
         return True
@@ -256,7 +260,9 @@ def _is_overdue(member: Member, policy: Policy, now_ms: int) -> bool:
     """Return whether a Broker's turn has been in the Restarting phase for the whole timeout."""
     if member.turn is None or _phase(member, policy) is not Phase.RESTARTING:
         return False
-    return now_ms - (conditions.parse_ms(member.turn.time) or 0) >= policy.timeout_ms
+    # An unreadable time counts as the Unix epoch, which makes the turn overdue.
+    restarting_since_ms = conditions.parse_ms(member.turn.time) or 0
+    return now_ms - restarting_since_ms >= policy.timeout_ms
 
 
 def _enter(phase: Phase, policy: Policy, now_ms: int) -> Turn:
@@ -264,9 +270,12 @@ def _enter(phase: Phase, policy: Policy, now_ms: int) -> Turn:
     return Turn(policy.image, phase, conditions.rfc3339(now_ms))
 
 
-def _advance_turn(member: Member, policy: Policy, now_ms: int, *, is_running: bool) -> Turn | None:
-    """Advance a started turn. It succeeds if the broker runs the image, even after a failure, and fails if overdue."""
-    if is_running and _phase(member, policy) is not Phase.SUCCEEDED:
+def _advance_turn(member: Member, policy: Policy, now_ms: int, *, has_succeeded: bool) -> Turn | None:
+    """Move a started turn to Succeeded, or to Failed if it is overdue, or else leave it as it is.
+
+    `has_succeeded` means that the Broker runs the default image, which can happen after a failure.
+    """
+    if has_succeeded and _phase(member, policy) is not Phase.SUCCEEDED:
         return _enter(Phase.SUCCEEDED, policy, now_ms)
     if _is_overdue(member, policy, now_ms):
         return _enter(Phase.FAILED, policy, now_ms)
@@ -282,9 +291,11 @@ def _turn_after_pinning(member: Member, state: Progress, policy: Policy, now_ms:
     phase = _phase(member, policy)
     if phase is Phase.SUCCEEDED:
         return member.turn
-    if state.is_proven or policy.limit == 0 or phase in (None, Phase.BACKING_UP):
+    is_proof_required = not state.is_proven and policy.limit != 0
+    has_tried_image = phase not in (None, Phase.BACKING_UP)
+    if not is_proof_required or not has_tried_image:
         return None
     if phase is Phase.RESTARTING:
         # The user backed out before the broker became ready, which counts against the image.
         return _enter(Phase.FAILED, policy, now_ms)
-    return member.turn
+    return member.turn  # The turn had already failed.

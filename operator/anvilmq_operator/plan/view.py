@@ -101,7 +101,12 @@ def _failed_to_suspend(broker: model.Resource) -> bool:
 
 
 def template_view(template: model.Resource) -> TemplateView:
-    """Summarize a FlowTemplate. Its Ready condition counts only if it describes the current generation of the spec."""
+    """Summarize a FlowTemplate for the resources that depend on it.
+
+    Its Ready condition counts only if it describes the current generation of the spec. `hash` is
+    empty until the broker has accepted that spec. An early hook is a resource that Helm or Argo CD
+    applies before the rest of its release.
+    """
     ready = conditions.find(template.status, Condition.READY)
     is_current = ready.get("observedGeneration") == template.generation
     is_applied = is_current and ready.get("status") == Status.TRUE and not template.deleting
@@ -116,13 +121,16 @@ def template_view(template: model.Resource) -> TemplateView:
         is_stuck=template.is_paused or lacks_nested_template or is_stalled,
         is_early_hook=is_early_hook(template),
         needs_newer_broker=is_current and ready["reason"] in NEEDS_NEWER_BROKER,
-        slots=_slots(template),
+        slots=_concurrency_limit_key(template),
         awaits_nested=lacks_nested_template and not template.is_paused,
     )
 
 
-def _slots(template: model.Resource) -> tuple[str, str] | None:
-    """Return a key that is equal for the templates whose runs share one concurrency limit, or None without a limit."""
+def _concurrency_limit_key(template: model.Resource) -> tuple[str, str] | None:
+    """Return a key that identifies the template's concurrency limit, or None if it has none.
+
+    Templates that give their limits the same name share one limit, and so have the same key.
+    """
     concurrency = template.spec.get("concurrency")
     if concurrency is None:
         return None

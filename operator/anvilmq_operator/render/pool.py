@@ -139,13 +139,13 @@ def _metadata(pool: Pool, environment: Environment) -> dict[str, Any]:
 
 
 def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str, Any]:
-    """Render the pod template. A pool with `handlers` gets the operator's runner, and any other runs the user's worker."""
+    """Render the pod template of a pool.
+
+    A pool with `handlers` runs the operator's runner, and any other runs the user's own worker.
+    """
     metadata: dict[str, Any] = {"labels": _labels(pool, environment)}
     volumes = [_secret_volume("token", spec.token_secret_name or n.BINDING, "token")]
-    # A runner that stops leaves its jobs' pods for the next runner, so without HTTP handlers it needs only a short
-    # grace period. A long one would delay the deletion of the namespace.
-    has_only_pods = spec.handlers and not any(handler.http for handler in spec.handlers)
-    grace_s = min(spec.grace_seconds, HANDOVER_S) if has_only_pods else spec.grace_seconds
+    grace_s = _grace_s(spec)
     if spec.handlers and pool.is_managed(spec.handlers):
         # The runner of the operator's own pool derives its queues from its handlers, and its total concurrency from
         # its memory limit.
@@ -193,14 +193,28 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
         **({"imagePullSecrets": [{"name": item.name} for item in pull_secrets]} if pull_secrets else {}),
     }
     if spec.handlers:
-        runner = environment.runner
-        placement = {
-            "nodeSelector": pod.LINUX | (runner.node_selector or {}),
-            "tolerations": runner.tolerations,
-            "priorityClassName": runner.priority_class_name,
-        }
-        result |= {key: value for key, value in placement.items() if value}
+        result |= _placement(environment.runner)
     return {"metadata": metadata, "spec": result}
+
+
+def _grace_s(spec: PoolSpec) -> int:
+    """Return how long a stopping worker or runner has to finish its jobs.
+
+    A runner with only pod handlers leaves its pods for the next runner, so it needs at most
+    HANDOVER_S. A longer period would delay the deletion of the namespace.
+    """
+    has_only_pods = spec.handlers and not any(handler.http for handler in spec.handlers)
+    return min(spec.grace_seconds, HANDOVER_S) if has_only_pods else spec.grace_seconds
+
+
+def _placement(runner: model.RunnerDefaults) -> dict[str, Any]:
+    """Return the fields of a pod's spec that control a runner's scheduling, except empty ones."""
+    placement = {
+        "nodeSelector": pod.LINUX | (runner.node_selector or {}),
+        "tolerations": runner.tolerations,
+        "priorityClassName": runner.priority_class_name,
+    }
+    return {key: value for key, value in placement.items() if value}
 
 
 def _worker(pool: Pool, spec: PoolSpec) -> dict[str, Any]:

@@ -109,20 +109,28 @@ class Cleaner:
             await self._apply_to_each(lambda metadata: self._sweep(metadata, finished), jobs)
         except errors.AnvilError as error:
             _log.warning("sweep_failed", error=str(error))
-            # A pod's failure must be saved on its Job before the pod is deleted. The pod watch normally does that, but
-            # a stuck watch is detected only while attempts are running, and none are while the broker is down.
+            # The broker may be down. Save each pod's failure on its Job, in case the pod is deleted
+            # during the outage. The pod watch normally does that, but it could be stuck unnoticed:
+            # it is checked only while attempts are running, which they cannot without the broker.
             async for pod in self._cluster.failed_pods():
                 self._failures.note(pod)
         await self._retire(finished)
 
     async def _sweep(self, metadata: Live, finished: list[tuple[Live, str]]) -> None:
-        """Stop a Job whose attempt has ended, or add it to `finished` with its outcome."""
+        """Check one Job against the broker, and start its clean-up if its attempt has ended there.
+
+        If the Job is still active in Kubernetes, stop it. Otherwise, append it to `finished` with
+        its outcome. A Job that this runner is following is only given a missing STORE_ID label.
+        """
         name = metadata["name"]
         if name in self._cluster.followed_jobs:
+            # The label identifies the broker's database. A broker before 0.4 reports no such ID, so
+            # a Job that started before the broker's upgrade lacks the label.
             if render.STORE_ID not in metadata["labels"] and (labels := await self.store_labels()):
-                await self._cluster.patch_job(name, labels)  # The runner was upgraded before the broker.
-        elif job := await self._find_obsolete(metadata):
-            if attempts.ending(job) is None:
+                await self._cluster.patch_job(name, labels)
+        elif job := await self._read_if_needs_cleanup(metadata):
+            is_active_in_kubernetes = attempts.ending(job) is None
+            if is_active_in_kubernetes:
                 await self._stop(job)
             else:
                 finished.append((metadata, "succeeded" if attempts.is_complete(job) else "failed"))
@@ -158,7 +166,8 @@ class Cleaner:
 
         Args:
             predecessors: The selectors of the pods that a new pod must not overlap with.
-            scheduler: The name of the scheduler that started the new pod's job, if any.
+            scheduler: The name of the scheduler that started the new pod's job, if any. It is
+                always set if there is a predecessor of kind SCHEDULER.
         """
         stopping: list[Live] = []
         for kind, selector in predecessors:
@@ -177,15 +186,18 @@ class Cleaner:
         return stopping
 
     async def _stop_jobs(self, selector: str, *, is_replaced: bool) -> None:
-        """Delete the matching Jobs that are unfinished although their attempts have ended.
+        """Delete the matching Jobs that are still active after their attempts ended in the broker.
 
         Some Jobs, such as those from before a restore of the broker's data, are normally allowed to finish.
         `is_replaced` means that the scheduler's concurrency policy is Replace, which deletes those too.
         """
         has_stopped_any = False
         for metadata in await self._cluster.jobs(selector, _UNREPORTED):
-            job = await self._find_obsolete(metadata)
-            if job is not None and attempts.ending(job) is None:
+            job = await self._read_if_needs_cleanup(metadata)
+            if job is None:
+                continue
+            is_active_in_kubernetes = attempts.ending(job) is None
+            if is_active_in_kubernetes:
                 has_stopped_any |= await self._stop(job, is_replaced=is_replaced)
         if has_stopped_any:
             # The Job controller may have been creating a pod. Let it appear before the caller lists the pods.
@@ -230,13 +242,17 @@ class Cleaner:
         is_ours = metadata["labels"].keys() & {render.TTL, render.KEEP}
         return bool(is_ours) and not metadata["deletionTimestamp"] and await self._has_ended(metadata)
 
-    async def _find_obsolete(self, metadata: Live) -> Live | None:
-        """Return the current state of a Job that is obsolete, unless it is left to `retire`."""
+    async def _read_if_needs_cleanup(self, metadata: Live) -> Live | None:
+        """Read and return the whole Job if its attempt has ended in the broker.
+
+        Returns None if the attempt has not ended, the Job is already cleaned up, or its pod has
+        succeeded and the `retire` loop is going to clean it up.
+        """
         if metadata["name"] in self._succeeded or not await self._needs_cleanup(metadata):
             return None
         job = await self._cluster.find_job(metadata["name"])
-        is_done = job is None or pods.is_deleting(job) or render.REPORTED in job["metadata"].get("labels", {})
-        return None if is_done else job
+        is_cleaned_up = job is None or pods.is_deleting(job) or render.REPORTED in job["metadata"].get("labels", {})
+        return None if is_cleaned_up else job
 
     async def _stop(self, job: Live, *, is_replaced: bool = False) -> bool:
         """Delete an obsolete Job that has not finished, unless it may finish. Return whether it was deleted."""

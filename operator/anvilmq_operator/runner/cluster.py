@@ -63,7 +63,8 @@ class Cluster:
         self.clock = clock
         self.pool = pool
         self.kube = kube
-        # The runner of the operator's own pool selects the Jobs of every pool, because it can take over their queues.
+        # The runner of the operator's own pool can take over other pools' queues. So its selector
+        # has no value, and matches the Jobs of every pool.
         self.own_selector = POOL_LABEL if pool.name == MANAGED_POOL else f"{POOL_LABEL}={pool.name}"
         self._configuration = credentials.load(access)
         self.handlers: dict[tuple[str, str], dict[str, Any]] = {}

@@ -42,7 +42,8 @@ class ManagedRunner:
             )
             handlers = self._cluster.handlers
             with_pods = {queue for (queue, _), handler in handlers.items() if "pod" in handler}
-            # `detached` tells the broker that a queue's jobs run in pods, so they cannot have crashed this process.
+            # A queue is detached if its jobs run in pods. If this process crashes, the broker then
+            # knows that those jobs were not the cause.
             is_detached_by_queue = {queue: queue in with_pods for queue, _ in handlers}
             await self._worker.serve(is_detached_by_queue)
             await self._cluster.wait_for(self._pods.watches.pool_changed, RECHECK_S)

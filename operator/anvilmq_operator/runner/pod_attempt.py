@@ -137,9 +137,12 @@ class PodAttempt:
         return await waiter.request(lambda: self._cleaner.fetch(job.id))
 
     async def _end(self, error: HandlerFailed | None) -> None:
-        """Wait a limited time for the attempt's pods to stop. If it has failed with `error`, stop them first."""
+        """Wait a limited time for the attempt's pods to stop, if any may still be running.
+
+        If the attempt has failed with `error`, stop the pods first.
+        """
         if self._unstopped_job is not None:
-            # Holding the Job keeps the background clean-up from deleting it during the wait.
+            # The background clean-up skips a followed Job, so it is not deleted during the wait.
             with self._cluster.following(self._unstopped_job):
                 await self._stopping.end(self._unstopped_job, error)
 
@@ -193,9 +196,10 @@ class PodAttempt:
         while True:
             name = attempt.job_name(self._handler.name, replacement)
             try:
-                # Holding the Job keeps the background clean-up away from it. The view collects its watch events.
+                # The background clean-up skips a followed Job. The view collects its watch events.
                 with self._cluster.following(name), self._watches.view(name) as view:
-                    # The progress names the last Job that had a pod. If someone deleted it, do not create it again.
+                    # The job's progress, which the broker stores, names the last Job that had a
+                    # pod. If someone has deleted that Job, it must not be created again.
                     was_created = replacement == adopted_number or name == self._notes.progress.kubernetes_job
                     if not was_created:
                         is_first_pod = self._job.starts == 1 and not replacement
@@ -269,6 +273,7 @@ class PodAttempt:
         while True:
             try:
                 async with self._waiter.turn():  # Limits the queue's concurrent requests.
+                    # If the Job's owner is missing, this reports that, and the loop tries again.
                     if await self._refresh_owner():
                         job = self._render(attempt, replacement, payload)
                         if self._handler.workspace is not None:
@@ -326,30 +331,31 @@ class PodAttempt:
         disruption = ""  # Describes the first disruption, once there has been one.
         disrupted_pods = set[str]()
         while True:
-            is_overdue = self._start_reports.is_overdue()
-            live, job_pods = await self._observe(name, view, must_read=bool(disruption) or is_overdue)
+            is_start_overdue = self._start_reports.is_overdue()
+            live, job_pods = await self._observe(name, view, must_read=bool(disruption) or is_start_overdue)
             live = await self._check_job(name, live, job_pods)
-            # Only a Job that AnvilMQ 0.2 created has a podFailurePolicy.
+            # A Job from AnvilMQ 0.2 has a podFailurePolicy, and replaces a disrupted pod itself.
             replaces_own_pods = "podFailurePolicy" in live["spec"]
             if not disruption and not replaces_own_pods:
                 disruption = attempts.disruption(live, job_pods)
                 if disruption and attempts.ending(live) is None:
-                    # Keep the unfinished Job from starting another pod, as a suspended one would when it is resumed.
+                    # The Job has not finished, so it could start another pod, for example when it
+                    # is resumed after a suspension. Prevent that, because a new Job replaces it.
                     await self._stopping.halt(name, {render.DISRUPTION: disruption})
-            # Passing an empty Job judges each pod by its own status alone.
-            disrupted_pods.update(pod["metadata"]["name"] for pod in job_pods if attempts.disruption({}, [pod]))
+            disrupted_pods.update(pod["metadata"]["name"] for pod in job_pods if _is_disrupted(pod))
             # Kubernetes may already have replaced a disrupted pod, and then the new pod's success counts.
             intact = [pod for pod in job_pods if pod["metadata"]["name"] not in disrupted_pods]
             if any(attempts.has_succeeded(live, pod, self._clock.wall_ms()) for pod in intact):
                 return await self._succeed(live, job_pods, intact)
             if disruption and not attempts.recorded_failure(live):
+                # This raises _Disrupted once the pod has stopped.
                 await self._wait_for_disrupted(view, job_pods, disruption)
             elif attempts.is_complete(live):
                 return await self._succeed(live, job_pods, job_pods)
             elif attempts.ending(live) is not None or attempts.is_failure_due(live, job_pods):
                 raise await self._failure(live, job_pods)
             elif self._start_reports.is_waiting(job_pods):
-                await self._start_reports.report(live, job_pods, view, is_overdue=is_overdue)
+                await self._start_reports.report(live, job_pods, view, is_overdue=is_start_overdue)
                 await self._waiter.pause(self._start_reports.recheck_s(RECHECK_S), view.changed)
             else:
                 newest_pod = job_pods[-1]
@@ -372,7 +378,8 @@ class PodAttempt:
             raise HandlerFailed(f"Job {name} was deleted before it finished", permanent=is_final)
         has_store_labels = self._store_labels.items() <= live["metadata"]["labels"].items()
         if not has_store_labels:
-            # The Job predates an upgrade or a restore. Clean-up may spare a Job that has another database's ID.
+            # The Job predates an upgrade or a restore. With the ID of another database, it might be
+            # left running by the clean-up after its attempt ends.
             await self._waiter.unless_refused(lambda: self._cluster.patch_job(name, self._store_labels))
         self._copy_log(name, job_pods)
         if job_pods and not attempts.recorded_failure(live):
@@ -397,8 +404,9 @@ class PodAttempt:
     async def _observe(self, name: str, view: JobView, *, must_read: bool) -> tuple[Live | None, Sequence[Live]]:
         """Return the Job, or None if it is gone, and its pods, oldest first.
 
-        The watches can lag, so their view is trusted only while the Job is starting or running. Any other state is
-        read from the API server, as is every state if `must_read` is set.
+        The watches can lag, so their view is trusted only while the Job is starting or running.
+        If it shows that the Job's only pod has succeeded, just that pod is read to confirm it. In
+        any other case, or if `must_read` is set, the Job and its pods are read from the API server.
         """
         view.changed.clear()
         live = view.job
@@ -419,6 +427,11 @@ class PodAttempt:
         return live, listed
 
     def _copy_log(self, name: str, job_pods: Sequence[Live]) -> None:
+        """Keep a background task copying the log of the Job's newest pod to the job's log.
+
+        A new pod gets a new task. Each call passes the pod's latest state to its task, and None
+        tells a task that its pod has been deleted or replaced.
+        """
         latest = job_pods[-1] if job_pods else None
         if latest is not None and (self._log is None or self._log.name != latest["metadata"]["name"]):
             if self._log is not None:
@@ -488,3 +501,8 @@ class PodAttempt:
     def _now_s(self) -> float:
         """Return the Unix time in seconds."""
         return self._clock.wall_ms() / 1_000
+
+
+def _is_disrupted(pod: Live) -> bool:
+    """Return whether a pod's own status shows a disruption, whatever its Job has recorded."""
+    return bool(attempts.disruption(job={}, job_pods=[pod]))

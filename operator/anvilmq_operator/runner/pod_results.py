@@ -56,7 +56,8 @@ async def read(
         copied_lines = log.last_lines if log else {}  # A match with the copied log saves a second read.
         name = pod["metadata"]["name"]
         line, longest_length = await _last_line(kubernetes, notes, name, container, copied_lines, max_wait_s)
-        # The runtime splits long lines, so after a long line, the last one may be only a fragment.
+        # The container runtime splits long lines. `longest_length`, the length of the longest
+        # earlier line, shows whether `line` may be only the final piece of one.
         return results.from_last_line(notes, pod, line, longest_length, source)
     except results.Unusable as error:
         return output.unavailable(job, str(error))
@@ -67,8 +68,9 @@ async def _last_line(
 ) -> tuple[bytes, int]:
     """Return the container's last line, and the length of the longest line that was read before it.
 
-    `copied` has the last line of each container as it was copied to the job's log. Raises results.Unusable after
-    LOG_TRIES failed reads. Reads that fail because of an outage are counted only once `max_wait_s` has passed.
+    `copied` has the last line of each container as it was copied to the job's log. Raises
+    results.Unusable if the pod is gone, its log is empty, or LOG_TRIES reads have failed. Reads
+    that fail because of an outage are counted only once `max_wait_s` has passed.
     """
     query = {"container": container, "timestamps": "true"}
     tries = 0
@@ -96,7 +98,7 @@ async def _last_line(
             if error.status == 404:
                 raise results.Unusable(f"pod {pod} was deleted before its log was read; {_RUN_AGAIN}") from None
             problem = f"{error.status} {error.message}"
-            is_outage = error.status != 400
+            is_outage = error.status != 400  # Waiting does not fix a Bad Request.
         except (aiohttp.ClientError, TimeoutError) as error:
             problem = str(error) or type(error).__name__
             is_outage = True

@@ -74,7 +74,8 @@ async def running(
             from anvilmq_operator.runner import managed, pod_runner
 
             pods = await stack.enter_async_context(pod_runner.started(config.pool, access, app, clock))
-        loads_handlers_on_demand = is_managed and pods is not None  # ManagedRunner does that below.
+        # A managed pool with pods gets a ManagedRunner, which loads a handler when its job arrives.
+        loads_handlers_on_demand = is_managed and pods is not None
         if not loads_handlers_on_demand:
             _define_handlers(app, config, pods, stack)
         if is_managed:
@@ -91,11 +92,7 @@ async def running(
                 following = pods.tasks.create_task(managed.ManagedRunner(app, worker, pods).follow())
                 stack.callback(following.cancel)
         else:
-            # One of the worker's pools serves at most MAX_QUEUES queues. `detached` means that the jobs run in pods.
-            pools = [
-                Pool(config.queues[first : first + MAX_QUEUES], config.concurrency, detached=pods is not None)
-                for first in range(0, len(config.queues), MAX_QUEUES)
-            ]
+            pools = _worker_pools(config, detached=pods is not None)
             worker = Worker(app, pools=pools, prefetch=0, name=config.pool.worker_name, http=address)
             await stack.enter_async_context(worker)
         stopping = asyncio.Event()
@@ -129,6 +126,17 @@ def _define_handlers(
             define(sender.run)
         elif pods is not None:
             define(pods.handler_for(handler))
+
+
+def _worker_pools(config: RunnerConfig, *, detached: bool) -> list[Pool]:
+    """Split the queues among the SDK's pools, each of which can serve at most MAX_QUEUES.
+
+    `detached` tells the broker that the jobs run in pods, outside this process.
+    """
+    return [
+        Pool(config.queues[first : first + MAX_QUEUES], config.concurrency, detached=detached)
+        for first in range(0, len(config.queues), MAX_QUEUES)
+    ]
 
 
 async def _shut_down(

@@ -43,7 +43,8 @@ async def find_handler(app: Anvil, cluster: Cluster, job: Job, owner: dict[str, 
         for handler in saved_handlers:
             if handler["name"] == job.name:
                 return {**handler, "owner": owner}
-    # No handler was found. The template shows whether that is only because the operator is behind.
+    # No saved handler was found. The live template shows whether the current handler will do, or
+    # whether the operator has yet to publish one.
     live = await cluster.kube.find(model.FLOW_TEMPLATE, namespace, owner["name"])
     if live and pinned_hash and live["metadata"]["uid"] != owner["uid"]:
         # A restored template has a new UID, and revisions are named after the UID.
@@ -51,7 +52,7 @@ async def find_handler(app: Anvil, cluster: Cluster, job: Job, owner: dict[str, 
     # The template's current spec applies if the run is not pinned, or is pinned to that very spec.
     if live and pinned_hash in ("", live.get("status", {}).get("appliedHash")):
         if current and pinned_hash:
-            return current
+            return current  # The revision is missing, but it would have the same handler.
         if any(item["name"] == job.name for item in inline.handlers(model.FLOW_TEMPLATE, owner["name"], live["spec"])):
             raise Release(f"waiting for the operator to apply FlowTemplate {owner['name']}", delay="10s")
     if pinned_hash:

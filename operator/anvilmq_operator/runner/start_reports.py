@@ -69,7 +69,10 @@ class StartReports:
             raise HandlerFailed(with_detail(f"the pod did not start within {self._timeout_s} seconds", cause))
 
     def recheck_s(self, longest_s: float) -> float:
-        """Return the time until the next report. It grows with the wait, up to `longest_s` and any start timeout."""
+        """Return the time until the next report, which grows to 5% of the time waited so far.
+
+        It never exceeds `longest_s`, or the start timeout if there is one.
+        """
         shortest_s = RECHECK_S * self._cluster.load_factor
         interval_s = max(shortest_s, self.waited_s() / 20)
         if self._timeout_s:

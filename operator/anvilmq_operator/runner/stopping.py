@@ -107,18 +107,17 @@ class Stopping:
     def must_wait_for(self, stopping: Sequence[Live], *, is_cleanup: bool = False) -> bool:
         """Return whether one of the pods may still be running, and if so, report that it blocks the attempt.
 
-        A lost pod only causes a warning. `is_cleanup` means that the waiting job is a flow's clean-up step. Such a step
-        reports CleanupDeferred, which makes the broker restart the flow's time limit for clean-up, but only if the wait
-        is sure to end.
+        A lost pod only causes a warning. `is_cleanup` means that the waiting job is a flow's
+        clean-up step. If its wait is sure to end, such a step reports CleanupDeferred, which makes
+        the broker restart the flow's time limit for clean-up.
         """
         timeout_s = self._handler.lost_pod_timeout_seconds
         now_ms = self._cluster.clock.wall_ms()
         for pod in stopping:
             subject = f"pod {pod['metadata']['name']} on node {pod['spec'].get('nodeName', 'none')}"
             if attempts.may_be_running(pod, timeout_s, now_ms):
-                # A timeout of 0 means waiting forever, so then a pod that is 1 second overdue may never end.
-                will_end = pods.is_deleting(pod) and attempts.may_be_running(pod, timeout_s or 1, now_ms)
-                reason = "CleanupDeferred" if is_cleanup and will_end else "PodTerminating"
+                is_bounded = _is_wait_bounded(pod, timeout_s, now_ms)
+                reason = "CleanupDeferred" if is_cleanup and is_bounded else "PodTerminating"
                 self._notes.report_blocked(reason, f"waiting for {subject} to terminate{_orphan_remedy(pod)}")
                 return True
             if not pod_status.is_finished(pod):
@@ -137,13 +136,17 @@ class Stopping:
         return min(wait_s, left_s - _TIMEOUT_MARGIN_S)
 
     async def _find_unsettled(self, nodes: Lineage) -> set[str] | None:
-        """Return the IDs of the flow's jobs whose leftover pods this job must wait for, or None if they are unknown."""
+        """Return the IDs of this job's dependencies that may still have a pod, or None if unknown.
+
+        `nodes` is the path from the flow's root down to this job.
+        """
         if not self._job.flow_id:
             return set()
         unsettled = await dependencies.find_unsettled(self._app, self._cluster.shared, nodes, self._waiter.since)
         if unsettled is None:
             return None
-        # A job that was deleted from the broker can leave a pod. It may have been a dependency, so it counts as one.
+        # A job that was deleted from the broker may have been a dependency, and can leave a pod.
+        # Look for such jobs among the flow's unfinished pods that no attempt here is following.
         for job_id in self._watches.unfollowed_jobs(self._job.flow_id):
             # Most of these jobs still exist, and run in other runner replicas. Accept a cached answer of any age,
             # so that the items of a loop do not each ask the broker about them.
@@ -161,6 +164,16 @@ class Stopping:
         except (errors.InvalidArgument, errors.PermissionDenied):
             return False
         return False
+
+
+def _is_wait_bounded(pod: Live, lost_timeout_s: int, now_ms: int) -> bool:
+    """Return whether the wait for a pod that may still be running can be expected to end.
+
+    The pod must be terminating. It then either stops or is considered lost after the timeout. A
+    timeout of 0 never expires, so in that case the pod must also be less than 1 second overdue.
+    """
+    max_overdue_s = lost_timeout_s or 1
+    return pods.is_deleting(pod) and attempts.may_be_running(pod, max_overdue_s, now_ms)
 
 
 def _orphan_remedy(pod: Live) -> str:

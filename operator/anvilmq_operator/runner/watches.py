@@ -147,7 +147,11 @@ class Watches:
                 watch.cancel()
 
     def _apply(self, kind: str, event: dict[str, Any]) -> None:
-        """Pass a watch event to the views of its Job. A deletion makes their attempts read the state again."""
+        """Pass a watch event to the views of its Job. A deletion makes them need a fresh read.
+
+        A pod's event also records the pod's failure, if any, and updates the index of unfinished
+        pods. An ERROR event names no Job, so it reaches no view.
+        """
         event["object"].get("metadata", {}).pop("managedFields", None)  # This is large and never used.
         if kind == "Pod" and event["type"] != "ERROR":
             self._failures.note(event["object"])
