@@ -180,12 +180,17 @@ def _copy_tables(
 
 
 def _record_lost_jobs(db: SqliteDatabase, connection: StdlibConnection, gaps: _Gaps) -> None:
-    """Fill the temporary tables `lost`, with jobs that may lack a related row, and `unreadable`, with missing jobs."""
+    """Record the jobs that the damage affects in two temporary tables.
+
+    `lost` gets the jobs that may have lost a row in another table, and `unreadable` gets those
+    whose own rows are gone. `gaps` has the ranges of unreadable row IDs in each damaged table.
+    """
     run = connection.execute
     # In these tables, a row ID is a job's number, so the gaps identify the affected jobs.
     for name in gaps.keys() & KEYED_BY_JOB:
         for gap in gaps[name]:
-            jobs = f"SELECT id FROM main.jobs WHERE id BETWEEN ? AND ? AND {KEYED_BY_JOB[name]}"
+            can_have_row = KEYED_BY_JOB[name]  # An SQL condition on the job.
+            jobs = f"SELECT id FROM main.jobs WHERE id BETWEEN ? AND ? AND {can_have_row}"
             run(f"INSERT OR IGNORE INTO lost {jobs}", (gap[0], gap[-1]))
     # In these tables, an index still shows which job each missing row belonged to.
     for name in gaps.keys() & OWNER_COLUMNS:
@@ -207,15 +212,20 @@ def _record_lost_jobs(db: SqliteDatabase, connection: StdlibConnection, gaps: _G
 def _pause_damaged_queues_and_groups(
     db: SqliteDatabase, connection: StdlibConnection, gaps: _Gaps, now_ms: int
 ) -> None:
-    """Recreate, as paused, the queues and groups whose rows may be lost, so that no job runs with the wrong settings."""
+    """Recreate lost queues and groups as paused, so that no job runs with the wrong settings.
+
+    `gaps` has an entry for each damaged table. `missing_keys` returns a query that reads the given
+    columns of the lost rows from an index of the damaged database.
+    """
     run = connection.execute
     if "queues" in gaps:
         queues = damaged_tables.missing_keys(db.connection, "queues", "rowid, name, ?1, ?1, 'its settings were lost'")
         run(f"INSERT OR REPLACE INTO main.queues (id, name, created_ms, paused_at, paused_reason) {queues}", (now_ms,))
     if "groups" in gaps:
         pause = "INSERT OR IGNORE INTO main.groups (queue_id, group_id, paused_at)"
-        with suppress(Corrupt):
+        with suppress(Corrupt):  # The index may be damaged too.
             run(f"{pause} {damaged_tables.missing_keys(connection, 'groups', 'queue_id, group_id, ?')}", (now_ms,))
+        # In case the index missed some, also recreate any missing group that has unfinished jobs.
         run(
             f"{pause} SELECT queue_id, group_id, ? FROM main.jobs WHERE {_UNFINISHED} AND group_id IS NOT NULL",
             (now_ms,),

@@ -187,28 +187,30 @@ class Memory:
         if self.probes is not None:
             # A frozen gateway cannot forward renewals, so use the last time at which every gateway was running.
             monotonic_ms = self.probes.confirmed_ms(self.leases.next_ms(), monotonic_ms)
-        expired = self.leases.pop_expired(monotonic_ms, MAX_REAPED)
+        expired_leases = self.leases.pop_expired(monotonic_ms, MAX_REAPED)
         timed_out = self.leases.pop_timed_out(monotonic_ms, MAX_REAPED)
-        if not (expired or timed_out or undelivered or self._expiries.deadlines or self._parked.deadlines):
+        if not (expired_leases or timed_out or undelivered or self._expiries.deadlines or self._parked.deadlines):
             return None
-        # Each stalled job is requeued at the front of its priority class, so the oldest must be processed last.
-        expired.sort(key=lambda lease: -lease.number)
-        for lease in expired:
+        # A job whose lease expires has stalled, and is requeued at the front of its priority class.
+        # Process the oldest job last, so that it ends up first.
+        expired_leases.sort(key=lambda lease: -lease.number)
+        for lease in expired_leases:
             timeout_came_first = lease.overdue_ms <= lease.expires_ms
             if timeout_came_first:
                 # A healthy worker stops renewing once its attempt times out, so this is a timeout and not a stall.
                 timed_out.append(lease)
             else:
                 self.sessions.mark_unresponsive(lease)
-        # These are jobs that did not start before their expiry time. None expires during a restore hold.
+        # These jobs did not start before their expiry time. No job expires while the broker is on
+        # hold after being restored from a backup.
         expired_jobs = [] if self.restore_held_at_ms else self._expiries.pop_due(iteration.now_ms, MAX_REAPED)
         reap = Reap(
-            stalled=[lease.ref for lease in expired if lease.overdue_ms > lease.expires_ms],
+            stalled=[lease.ref for lease in expired_leases if lease.overdue_ms > lease.expires_ms],
             timed_out=[lease.ref for lease in timed_out],
             expired=[JobRef(*key) for key in expired_jobs],
             parked=[JobRef(*key) for key in self._parked.pop_due(iteration.now_ms, MAX_REAPED)],
             undelivered=undelivered,
-            stall_limits={lease.token: lease.max_stalled for lease in expired if lease.max_stalled is not None},
+            stall_limits={lease.token: lease.max_stalled for lease in expired_leases if lease.max_stalled is not None},
         )
         if reap == _NOTHING:
             return None

@@ -147,7 +147,8 @@ def _is_exempt(name: str, request: Any, result: Any) -> bool:
     if is_exempt_request(request):
         return True
     if not isinstance(result, Message):
-        # Failed calls are logged, except rejected signals. A signal with an unknown outcome may be an approval.
+        # The call failed, which is normally logged. A signal that was rejected is exempt, because
+        # it approved nothing. One whose outcome is unknown may have approved a step.
         return name == "SignalJob" and _outcome(result) != "UNKNOWN"
     if name in _UPSERTS:
         return result.outcome in _UNCHANGED  # type: ignore[attr-defined]

@@ -242,7 +242,11 @@ def digest(command: RunTemplate, template: Template | None) -> bytes:
 
 
 def reused(command: RunTemplate, root: NewJob, holder: JobRef) -> Rejection:
-    """Reject a run key that the run `holder` has already used with other parameters or for another time."""
+    """Return the rejection for a request that reuses a run key with other parameters or run time.
+
+    `holder` is the earlier run that has the key. The key is stored under the queue and name of
+    `root`, which describes that run's root job.
+    """
     job_id = ids.encode(holder.created_ms, holder.number)
     message = (
         f"the run_key {command.run_key!r} of template {command.name!r} was already used with different parameters "

@@ -108,7 +108,10 @@ def _save_results(tx: Transaction, changes: Sequence[Change]) -> None:
 
 
 def _react_to_failures(tx: Transaction, finished: Sequence[Job]) -> None:
-    """Record failures in their groups, which may halt, and prepare follow-up jobs for unsuccessful jobs."""
+    """Halt the groups of failed jobs, and prepare dead-letter jobs for unsuccessful ones.
+
+    Each happens only in a queue that is configured for it. A dead-letter job is called a follow-up.
+    """
     unsuccessful = [job for job in finished if job.state is not State.COMPLETED]
     if not unsuccessful:
         return
@@ -180,6 +183,7 @@ def _update_derived_state(tx: Transaction, change: Change) -> None:
         # The job may have been first in its queue, so the cached time must be read again.
         tx.set_next_ready_at(queue, UNKNOWN)
     if change.ended:
+        # Finished jobs that override their queue's retention have a separate count.
         _count_if_own_retention(tx, queue, after, 1)
         if after.deduplication is not None:
             tx.staged.ended_deduplicated.append(after)

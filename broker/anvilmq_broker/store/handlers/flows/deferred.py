@@ -17,19 +17,21 @@ from anvilmq_broker.store.transaction import Transaction
 
 def run_next(tx: Transaction, _command: RunDeferred) -> Applied:
     """Remove the oldest deferred task, if there is one, and execute it."""
-    if tx.staged.deferred.by_id:
-        task_id, task = next(iter(tx.staged.deferred.by_id.items()))
-        tx.staged.deferred, payload = tx.staged.deferred.take(tx.db, task_id)
-        if isinstance(task, InsertFlows):
-            return flows.insert_accepted(tx, task, payload)
-        if isinstance(task, AdvanceGraphs):
-            return progress.resume(tx, task)
-        if isinstance(task, ReleaseHistory):
-            run_history.release_page(tx)
-        elif isinstance(task, ReviewSlots):
-            slots.review(tx, task)
-        else:
-            gate.recompute_page(tx, task)
+    if not tx.staged.deferred.by_id:
+        return Applied(Done(), [])
+    task_id, task = next(iter(tx.staged.deferred.by_id.items()))
+    tx.staged.deferred, payload = tx.staged.deferred.take(tx.db, task_id)
+    if isinstance(task, InsertFlows):
+        return flows.insert_accepted(tx, task, payload)
+    if isinstance(task, AdvanceGraphs):
+        return progress.resume(tx, task)
+    # The other tasks each handle one page of rows, and add a new task if more remain.
+    if isinstance(task, ReleaseHistory):
+        run_history.release_page(tx)
+    elif isinstance(task, ReviewSlots):
+        slots.review(tx, task)
+    else:  # The task is RecomputeGroups.
+        gate.recompute_page(tx, task)
     return Applied(Done(), [])
 
 

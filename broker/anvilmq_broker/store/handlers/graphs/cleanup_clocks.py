@@ -107,14 +107,16 @@ def _with_descendants(nodes: list[_Node], children: _Children) -> Iterator[_Node
 def _is_working(node: _Node, children: _Children) -> bool:
     """Return whether a node is running or free to run, rather than waiting for other nodes.
 
-    `children` has only unfinished nodes. HELD means that the node's graph has not let it run yet, except that a node
-    that no worker runs, such as an approval, keeps the flag after it has started.
+    `children` has the unfinished children of each node.
     """
     if node.state == State.ACTIVE:
         return True
     if children[node.number]:
         return False
-    return node.has_started or not node.graph_flags & HELD
+    if node.has_started:
+        return True  # For example, an approval that is waiting for its signal.
+    is_held_back_by_graph = node.graph_flags & HELD
+    return not is_held_back_by_graph
 
 
 def _set_clock(tx: Transaction, number: int, waiters: list[int]) -> list[Effect]:

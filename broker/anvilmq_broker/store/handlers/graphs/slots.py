@@ -123,7 +123,8 @@ def review(tx: Transaction, task: ReviewSlots) -> None:
         next_after, *_ = rows[-1]
     waiters = {graph: slot for graph, slot, template, held in rows if template == task.template and not held}
     limits = CurrentLimits(tx.db)
-    # `own_limit` is the fallback for a deleted template, whose runs stay limited. Its value does not matter here.
+    # `max_holders` returns None only if the template exists and has no limit. It returns
+    # `own_limit` for a deleted template, so any number will do for this test.
     is_limit_removed = bool(waiters) and limits.max_holders(task.template, own_limit=1) is None
     if is_limit_removed:
         # Take the waiters out of line. Granting them slots could stall behind other templates' runs in a shared line.

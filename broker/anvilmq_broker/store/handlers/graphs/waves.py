@@ -16,7 +16,7 @@ from anvilmq_broker.domain.flows.step_rules import Outcome
 from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import CLEANING, OWNER, UNRESOLVED, Change, Job
 from anvilmq_broker.domain.messages.flows import NewNode
-from anvilmq_broker.domain.messages.graphs import Step, StepKind
+from anvilmq_broker.domain.messages.graphs import RunLimit, Step, StepKind
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import saving, subtrees
 from anvilmq_broker.store.handlers.graphs import cleanup_clocks, expansion, outcomes, slots
@@ -54,7 +54,11 @@ class Task(NamedTuple):
 
 
 def _needs_step_outcomes(job: Job, step: Step) -> bool:
-    """Return whether a node is a graph that may be able to start, clean up or finish, and so must read its steps."""
+    """Return whether a node is a graph that must read the outcomes of its steps.
+
+    It needs them to start, and again once its unfinished steps are so few that they may all be
+    clean-up steps. Only then can it begin to clean up, or finish.
+    """
     if step.kind not in _OWNERS:
         return False
     is_unstarted = bool(job.graph_flags & UNRESOLVED)
@@ -146,7 +150,12 @@ class Wave:
         return 0, dict(rows)
 
     def _cancel_descendants_of_unrun_steps(self) -> None:
-        """Cancel the nodes that a retry reset, if their parent was then skipped or failed without releasing them."""
+        """Cancel the nodes that are still waiting to run below a step that this wave has ended.
+
+        A retry resets a step together with its descendants, which are then held until the step
+        lets them run. If the step is skipped or fails instead, they would wait forever.
+        """
+        # `pending` is the number of unfinished children plus one.
         ended = [change.before for change in self._changes if change.ended and change.before.pending > 1]
         abandoned = {
             job.number: job for parent in ended for job in subtrees.descendants(self._tx, parent) if job.is_held
@@ -157,14 +166,16 @@ class Wave:
         self._changes += filter(None, cancelled)
 
     def _affordable(self, tasks: list[Task]) -> list[Task]:
-        """Return the first tasks whose results and jobs can be loaded within the budget."""
-        selected, counted = [], set[int]()
+        """Return the first tasks whose data fits in the budget, and defer the others."""
+        selected = []
+        counted_results: set[int] = set()  # A result that several tasks need is loaded only once.
         for task in tasks:
-            if not self._defer_if_over_budget(task.job):
-                size = sum(outcome.result_bytes for outcome in task.inputs if outcome.number not in counted)
-                counted.update(outcome.number for outcome in task.inputs)
-                self._spent += size // BYTES_PER_UNIT + len(task.jobs)
-                selected.append(task)
+            if self._defer_if_over_budget(task.job):
+                continue
+            size = sum(outcome.result_bytes for outcome in task.inputs if outcome.number not in counted_results)
+            counted_results.update(outcome.number for outcome in task.inputs)
+            self._spent += size // BYTES_PER_UNIT + len(task.jobs)
+            selected.append(task)
         self._tx.staged.graph_work += self._spent
         return selected
 
@@ -222,30 +233,42 @@ class Wave:
             reports.warn_in_flow(self._tx, job, f"clean-up step {node.key!r}: {job.finish_message}")
 
     def _plan_owner(self, job: Job, step: Step) -> Task | None:
+        """Return the task that makes a running graph clean up or finish, or None if it must wait.
+
+        Clean-up begins when only clean-up steps are left. The graph finishes when no step is left.
+        """
         children = self._children[job.number]
-        if job.pending > 1:
-            if (
-                job.graph_flags & CLEANING
-                or not children
-                or any(one.unfinished and not one.cleanup for one in children)
-            ):
+        has_unfinished_steps = job.pending > 1  # `pending` is their number plus one.
+        if has_unfinished_steps:
+            if job.graph_flags & CLEANING:
+                return None  # Clean-up has already begun.
+            if not children:
+                return None  # The steps were not loaded, because too many are unfinished.
+            if any(child.unfinished and not child.cleanup for child in children):
                 return None
             return Task(job, lambda _: self._begin_cleanup(job, step))
         if job.is_stopping or cleanup.failed_cleanups(job, children):
             return self._plan_stop(job)
         if failed := step_rules.root_causes(children):
             return Task(job, lambda _: self._fail_by(job, "step", failed), jobs=[failed[0].number])
+        return self._plan_completion(job, step, children)
+
+    def _plan_completion(self, job: Job, step: Step, children: list[Outcome]) -> Task:
+        """Return the task that builds a successful graph's result and completes the graph."""
         if step.is_tree:
+            # The template is a tree of jobs. Its root is the only child, and supplies the result.
             return Task(job, lambda sources: self._complete(job, *sources[children[0].name].stored), children)
-        if step.result:
+        if step.result:  # The graph declares its own result.
             return self._plan_result(job, step, children)
-        last = [
-            one
-            for one in children
-            if one.completed and not one.cleanup and one.number not in self._with_completed_dependent
+        # By default, the result combines those of the steps that no completed step depends on.
+        last_steps = [
+            child
+            for child in children
+            if child.completed and not child.cleanup and child.number not in self._with_completed_dependent
         ]
-        build = partial(step_rules.root_result, last, is_step=step.kind is StepKind.TEMPLATE)
-        return Task(job, lambda sources: self._complete(job, *build(sources)), step_rules.select_results(last))
+        build = partial(step_rules.root_result, last_steps, is_step=step.kind is StepKind.TEMPLATE)
+        inputs = step_rules.select_results(last_steps)  # Those that fit in the result's size limit.
+        return Task(job, lambda sources: self._complete(job, *build(sources)), inputs)
 
     def _plan_result(self, job: Job, step: Step, children: list[Outcome]) -> Task:
         """Complete a graph with the result that it declares. Its work is done, so a problem fails only the readers."""
@@ -285,21 +308,41 @@ class Wave:
         return Task(job, fail, jobs=[outcome.number for outcome in (broken[0], *failed[:1])])
 
     def _plan_items(self, job: Job, node: NewNode, inputs: list[Outcome]) -> Task | None:
-        if job.number in self._loop_progress:
-            failures, due = self._loop_progress[job.number]
-            if failures:
-                return Task(job, lambda _: self._skip_items(list(due), failures), jobs=list(due))
-            if len(due) > self._units:
-                self._tx.staged.graph_nodes.add(job.number)
-            due = dict(list(due.items())[: self._units])
-            return Task(job, partial(self._release_items, job, node, due), inputs, list(due)) if due else None
-        step, items = graph.step_of(node), sorted(self._children[job.number], key=lambda item: int(item.name))
-        failed, completed = step_rules.failed_items(items), [item for item in items if item.completed]
-        fits = len(failed) <= (step.max_failures or 0) and step_rules.array_bytes(completed) <= MAX_RESULT_BYTES
-        # Step names cannot contain a dot, so these names are distinct from those of the inputs.
-        results = [item._replace(name=f".{item.name}") for item in completed] if fits else []
+        """Return the task that advances a running loop, or None if it must wait for its items.
+
+        The loop lets its next items run, or skips them if too many items have failed. It finishes
+        when all of its items have.
+        """
+        has_unfinished_items = job.number in self._loop_progress
+        if not has_unfinished_items:
+            return self._plan_loop_end(job, node, inputs)
+        # `failures` is 0 unless the loop has more failed items than it tolerates.
+        failures, next_items = self._loop_progress[job.number]
+        if failures:
+            return Task(job, lambda _: self._skip_items(list(next_items), failures), jobs=list(next_items))
+        # Each item costs one unit of the budget. A later wave handles those that do not fit.
+        if len(next_items) > self._units:
+            self._tx.staged.graph_nodes.add(job.number)
+        due = dict(list(next_items.items())[: self._units])
+        if not due:
+            return None
+        return Task(job, partial(self._release_items, job, node, due), inputs, list(due))
+
+    def _plan_loop_end(self, job: Job, node: NewNode, inputs: list[Outcome]) -> Task:
+        """Return the task that completes or fails a loop whose items have all finished."""
+        step = graph.step_of(node)
+        items = sorted(self._children[job.number], key=lambda item: int(item.name))
+        failed = step_rules.failed_items(items)
+        completed = [item for item in items if item.completed]
+        # The loop's result is an array of its items' results. Load them only if it can be built.
+        tolerates_failures = len(failed) <= (step.max_failures or 0)
+        results: list[Outcome] = []
+        if tolerates_failures and step_rules.array_bytes(completed) <= MAX_RESULT_BYTES:
+            # Step names cannot contain a dot, so these names are distinct from those of the inputs.
+            results = [item._replace(name=f".{item.name}") for item in completed]
         finish = partial(self._finish_items, job, node, items)
-        return Task(job, finish, [*inputs, *results], [item.number for item in failed[:1]])
+        first_failure = [item.number for item in failed[:1]]  # Its job supplies the loop's error.
+        return Task(job, finish, [*inputs, *results], jobs=first_failure)
 
     def _with_outcomes(self, job: Job, step: Step, results: Sources) -> Sources:
         if not step.reads:
@@ -337,30 +380,42 @@ class Wave:
         self._open(job, replace(node, job=replace(node.job, data=parameters)), parameters)
 
     def _open(self, job: Job, node: NewNode, parameters: bytes) -> None:
-        """Start a graph so that its steps can proceed, or put it in line if it must wait for a concurrency slot.
+        """Start a graph, or make it wait if it needs a concurrency slot and none is free.
 
-        A step that runs a template first gets that template's steps as children, unless it has them already. A graph
-        that is being stopped gets no new children, and needs no slot.
+        A step that runs a template first gets that template's steps as children, unless it has
+        them already. A graph that is being stopped gets no new children, and needs no slot.
         """
         step = graph.step_of(node)
-        children = self._children[job.number]
-        new_children = 0
-        if not children and not job.is_stopping:
-            step, new_children, cost = self._expander.add_template(job, node, parameters)
+        existing_children = self._children[job.number]
+        added_count = 0
+        if not existing_children and not job.is_stopping:
+            # This also adds the template's first steps to `graph_nodes`, for a later wave to start.
+            step, added_count, cost = self._expander.add_template(job, node, parameters)
             self._set_payload(job, parameters)
             self._spent += cost
         if step.concurrency:
             self._spent += _SLOT_UNITS
-        if step.concurrency and not job.is_stopping and not slots.take(self._tx, job, step.concurrency):
-            if not job.awaits_slot:  # The graph has only now joined the line, so start the timer for its wait.
-                self._changes.append(slot_rules.wait(job, step.concurrency, new_children, self._tx.now_ms))
-                cleanup_clocks.note_waiter(self._tx, job)
-            return
-        self._changes.append(step_rules.start(job, self._tx.now_ms, new_items=new_children, timeout_ms=step.timeout_ms))
-        if not new_children:
-            # No new child will finish and trigger the graph, so examine it again in case it has nothing left to do.
+            may_start = job.is_stopping or slots.take(self._tx, job, step.concurrency)
+            if not may_start:
+                self._wait_for_slot(job, step.concurrency, added_count)
+                return
+        self._changes.append(step_rules.start(job, self._tx.now_ms, new_items=added_count, timeout_ms=step.timeout_ms))
+        if not added_count:
+            # The existing children may all have finished, so let a later wave check the graph.
             self._tx.staged.graph_nodes.add(job.number)
-        self._tx.staged.graph_nodes.update(child.number for child in children if child.unfinished)
+        # The unfinished ones were waiting for the graph to start, and can now proceed.
+        self._tx.staged.graph_nodes.update(child.number for child in existing_children if child.unfinished)
+
+    def _wait_for_slot(self, job: Job, limit: RunLimit, added_count: int) -> None:
+        """Start the timer that limits a graph's wait for a slot, unless it is already waiting.
+
+        `added_count` is the number of children that the graph has just been given.
+        """
+        if job.awaits_slot:
+            return
+        self._changes.append(slot_rules.wait(job, limit, added_count, self._tx.now_ms))
+        # If the graph is part of a clean-up, that clean-up's time limit may pause during the wait.
+        cleanup_clocks.note_waiter(self._tx, job)
 
     def _begin_cleanup(self, job: Job, step: Step) -> None:
         self._changes.append(cleanup.begin(job, step.cleanup_limit_ms, self._tx.now_ms))
@@ -391,29 +446,39 @@ class Wave:
         self._spent += len(payload) // BYTES_PER_UNIT
 
     def _release_items(self, job: Job, node: NewNode, due: Mapping[int, str], results: Sources) -> None:
-        step, values = graph.step_of(node), list[msgspec.Raw]()
+        """Give a loop's next items their payloads and let them run, until the budget is spent.
+
+        `due` maps each item's job number to its index in the loop's list, as a string. `results`
+        are those of the steps that the loop refers to. UNRESOLVED marks an item whose payload has
+        not been built yet.
+        """
+        step = graph.step_of(node)
+        # These two are loaded when the first item needs them.
+        values: list[msgspec.Raw] = []
         sources: Sources | None = None
         for number, key in due.items():
             if self._defer_if_over_budget(job):
                 return
-            item_job, payload = self._jobs[number], node.job.data
+            item_job = self._jobs[number]
+            payload = node.job.data
             try:
                 if references.in_payload(node.job) and item_job.graph_flags & UNRESOLVED:
                     sources = sources or self._with_outcomes(job, step, results)
                     values = values or step_rules.items_of(step, sources)
+                    # References to the item's own value use the empty name.
                     with_item = {**sources, "": Source(bytes(values[int(key)]))}
                     payload = references.resolve(payload, with_item, self._tx.limits.max_payload_bytes)
             except SubstitutionError as error:
-                # Failing the step instead would leave its other items waiting forever.
+                # Fail only this item. Failing the loop would leave the others waiting forever.
                 self._changes.append(step_rules.fail(item_job, str(error), self._tx.now_ms))
                 continue
             if item_job.graph_flags & UNRESOLVED:
                 self._set_payload(item_job, payload)
-            if item_job.is_jobless:
+            if item_job.is_jobless:  # The item runs a template, which a later wave starts.
                 self._changes.append(step_rules.admit(item_job, self._tx.now_ms))
                 self._tx.staged.graph_nodes.add(item_job.number)
             else:
-                self._release(item_job, None, {})
+                self._release(item_job, document=None, sources={})
 
     def _finish_items(self, job: Job, node: NewNode, items: list[Outcome], sources: Sources) -> None:
         step, present = graph.step_of(node), {item.name for item in items}

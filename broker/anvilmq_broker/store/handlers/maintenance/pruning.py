@@ -156,9 +156,13 @@ def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
     deleted: list[int] = []
     needed: list[int] = []
     remembered: list[int] = []  # Deleted jobs whose custom IDs or results are copied for the event log.
-    # A parent inside a run that holds a concurrency slot is needed too. No lookup is necessary if no run has a slot.
-    unneeded = [number for number, is_needed, *_ in rows if not is_needed] if tx.has_run_slots else []
-    in_slots = {number for (number,) in tx.db.run_each("parents_in_slots", unneeded)} if unneeded else ()
+    # `is_needed` does not cover the parent jobs inside a nested run that holds a concurrency slot.
+    # They must stay too, because the run finds its unfinished jobs through them.
+    in_slots: set[int] = set()
+    if tx.has_run_slots:
+        candidates = [number for number, is_needed, *_ in rows if not is_needed]
+        if candidates:
+            in_slots = {number for (number,) in tx.db.run_each("parents_in_slots", candidates)}
     for number, is_needed, queue_id, state, prune_at, is_remembered in rows:
         if is_needed or number in in_slots:
             needed.append(number)

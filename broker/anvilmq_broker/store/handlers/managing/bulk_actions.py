@@ -61,12 +61,15 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
 
 
 def _with_flows(applied: Applied) -> Applied:
-    """Copy the flows named by the `Administered` effects into the bulk result, for the audit log."""
+    """Add the flows that a batch acted on to its result, so that the audit log can list them.
+
+    They come from the `Administered` effects, which report the jobs that an API call changed.
+    """
     result, effects = applied
     if not isinstance(result, BulkResult):
         return applied
-    counted = [flow for effect in effects if isinstance(effect, Administered) for flow in effect.flows]
-    return Applied(replace(result, flows=(*result.flows, *counted)), effects)
+    affected_flows = [flow for effect in effects if isinstance(effect, Administered) for flow in effect.flows]
+    return Applied(replace(result, flows=(*result.flows, *affected_flows)), effects)
 
 
 def _exists(tx: Transaction, name: str) -> bool:
@@ -153,7 +156,8 @@ def _refused_jobs(tx: Transaction, jobs: list[Job], allowed: list[str] | None) -
     """
     refused = retry_plans.key_conflicts(tx, jobs)
     for job in jobs:
-        # Only a durable handler can have called other jobs. Planning its retry alone shows whether they are at fault.
+        # Only a durable handler can call other jobs. A plan for this job alone is rejected if
+        # those jobs cannot be retried.
         if job.durable and job.number not in refused:
             plan = retry_plans.build(tx, [Reset([job])], allowed)
             if isinstance(plan, Rejection):
@@ -162,14 +166,16 @@ def _refused_jobs(tx: Transaction, jobs: list[Job], allowed: list[str] | None) -
 
 
 def _retry_graph(tx: Transaction, command: BulkBatch, selection: Selection, jobs: list[Job]) -> Applied:
-    """Retry together all nodes of the first job's flow that match the filter, even those beyond this selection.
+    """Retry the matching graph nodes in the flow of `jobs[0]`, all at once.
 
-    Skipped steps did not fail, so they are left alone. The selected jobs of other flows are left for the next batch.
+    This includes nodes that match the filter but lie beyond this batch's selection. Skipped steps
+    did not fail, so they are left alone. The selected jobs of other flows wait for the next batch.
     """
     assert jobs[0].flow is not None
     graph = StoredGraph(tx, jobs[0].flow)
     graph_nodes = [job.number for job in graph.jobs.values() if job.graph_flags]
-    # The cursor moves past the selected jobs, up to the first one that is not a node of this flow's graphs.
+    # This batch consumes the selected jobs up to the first that is not a graph node of this flow.
+    # The next batch starts with that job.
     consumed = list(
         takewhile(lambda job: job.number in graph.jobs and graph.jobs[job.number].graph_flags, selection.matches)
     )
@@ -203,10 +209,13 @@ def _retryable(
 
 
 def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    """Rerun the failed jobs that the selected dead-letter jobs (follow-ups) report, or only count them in a dry run.
+    """Rerun the failed jobs behind the selected follow-ups, or only count them in a dry run.
 
-    A follow-up is skipped if a workflow has already handled the failure, or, with `skip_compensated`, if the failed
-    job may have undone its work. The result lists those failed jobs in `handled` (dry runs only) and `ids` respectively.
+    A follow-up is a job in a dead-letter queue that reports a failed job. Two kinds are skipped:
+
+    - A workflow has already handled the failure. A dry run lists these failed jobs in `handled`.
+    - `skip_compensated` is set, and the failed job may have undone its work. The result lists
+      these failed jobs in `ids`.
     """
     handled, compensated = redrives.skipped_failures(tx, command, [job.number for job in selection.matches])
     follow_ups = [job for job in selection.matches if job.number not in compensated and job.number not in handled]
@@ -260,12 +269,13 @@ def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
 
 
 def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    """Cancel the selected jobs, and all descendants of the jobless ones, such as graphs and loops (rule 9.8).
+    """Cancel the selected jobs, and all descendants of those that are jobless (rule 9.8).
 
-    Those descendants would otherwise wait forever. A node is skipped if one of them is in an unauthorized queue.
+    A jobless node is one that no worker runs, such as a graph or a loop. Its descendants would
+    wait forever without it, so it is skipped if the caller may not access all of their queues.
     """
     trees, cursor = selection.load_subtrees(tx)
-    # With `force`, this checks only the caller's access to the queues.
+    # Reuse the check for deletions. `force=True` turns off all of it except for queue access.
     unauthorized = removals.find_blocked(trees, command.filter.allowed, force=True)
     blocked = {
         job.number: unauthorized[job.number] for job in trees.tops if job.is_jobless and job.number in unauthorized

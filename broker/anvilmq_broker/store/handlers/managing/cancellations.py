@@ -25,7 +25,11 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
-    """Cancel a job, and its descendants if requested or if it is a node of a graph that has no job of its own."""
+    """Cancel a job, and also its descendants if the command sets `cascade`.
+
+    A node that no worker runs (a graph, a loop or an approval) is jobless. While it is waiting,
+    its descendants are cancelled even without `cascade`.
+    """
     job = tx.load(command.ref)
     if job is None:
         return Applied(rejections.job_not_found(command.ref), [])
@@ -33,13 +37,16 @@ def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
     if (rejection := queue_scope.check(descendants, command.allowed)) is not None:
         return Applied(rejection, [])
     if job.is_jobless and not job.terminal:
+        # Cancelling an approval denies it, so record who did. This ignores other jobless nodes.
         approval_rows.put_decision(tx.db, job.number, Decision(False, command.token_name, tx.now_ms))
     if command.handler_removed and job.graph_flags and not job.terminal:
+        # The step's handler no longer exists, so its graph must fail even if the step is optional.
         graph_rows.make_failure_fatal(tx.db, job.number)
     _, _, effects = cancel_all(tx, [job, *descendants], command.reason, force=command.force, target=job.number)
     after = tx.load(command.ref) if effects else job
     assert after is not None
-    return Applied(CancelledJob(after.state, not after.terminal, job.terminal), effects)
+    result = CancelledJob(after.state, signalled=not after.terminal, ended_before=job.terminal)
+    return Applied(result, effects)
 
 
 def cancel_calls(tx: Transaction) -> list[Effect]:
@@ -126,13 +133,20 @@ def cancel_all(
 def _spare_cleanup(
     tx: Transaction, jobs: Sequence[Job], target: int, *, timed_out: bool
 ) -> tuple[set[int], dict[int, int]]:
-    """Decide which of the jobs being cancelled keep running as clean-up, and which must wait for clean-up to end.
+    """Decide which jobs a cancellation spares, and which graphs and loops must wait to end.
 
-    `jobs` must list parents before their children. `target` and `timed_out` are those of `cancel_all`.
+    Clean-up steps and their descendants are spared, and keep running. A graph or loop waits if it
+    contains such a step, or if an outer graph's clean-up must not start until its children stop.
+
+    Args:
+        jobs: The jobs being cancelled, with parents before their children.
+        target: The number of the job that the request names, or 0. It is cancelled even if it is
+            a clean-up step.
+        timed_out: Whether the target is a graph that has passed its deadline.
 
     Returns:
-        The numbers of the jobs to leave running, and the time limit in milliseconds of each node that must wait, by
-        job number. A limit of 0 means none.
+        The numbers of the spared jobs, and the time limit in milliseconds of each node that must
+        wait, by job number. A limit of 0 means none.
     """
     # If the flow's root has timed out, there is no outer graph whose clean-up could be waiting for these jobs.
     has_root_timed_out = timed_out and jobs[0].level == 1

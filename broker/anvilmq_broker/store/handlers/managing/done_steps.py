@@ -86,19 +86,23 @@ def obstacle_of(job: Job) -> str | None:
 
 
 def _is_already_done(tx: Transaction, name: str, job: Job, result: bytes) -> bool | Rejection:
-    """Return True if a step is already done as requested, False if it must be marked, or a rejection for a conflict.
+    """Return True if a step is already done as requested, or False if it must be marked as done.
 
-    `result` is the result that the request supplies. It is empty if there is none.
+    Return a rejection if the step ran and completed with a usable result, or was marked as done
+    with a different one. `result` is the result that the request supplies, or empty for none.
     """
     if job.state is not State.COMPLETED:
         return False
     rows = tx.db.run_each("get_results", [job.number])
-    if any(content_type == UNAVAILABLE for _, _, content_type in rows):
-        # The step completed without a usable result, so marking it changes something only if the request supplies one.
-        return not result
-    # A completed step has a finish message only if it was marked as done. Naming a step that completed normally is
-    # probably a mistake, and ignoring that would retry the step that the user meant.
-    if not job.finish_message:
+    lacks_usable_result = any(content_type == UNAVAILABLE for _, _, content_type in rows)
+    if lacks_usable_result and result:
+        return False  # Marking the step gives it the result that it lacks.
+    if lacks_usable_result:
+        return True  # The request has no result either, so it would change nothing.
+    was_marked_done = bool(job.finish_message)  # A step that completes by running has no message.
+    if not was_marked_done:
+        # The user probably named the wrong step. If the retry went ahead, it could rerun the failed
+        # step that they wanted to mark.
         return rejection_for(name, "it has already completed")
     if result and result not in [data for _, data, _ in rows]:
         return rejection_for(name, "it has already completed with another result; retry it to replace that")
