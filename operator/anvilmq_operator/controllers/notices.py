@@ -61,7 +61,7 @@ class _Namespace:
     pending: dict[tuple[model.Key, Topic], Change] = field(default_factory=dict)
     next_request_ms: float = -math.inf
     next_search_ms: float = -math.inf
-    refusals: int = 0
+    consecutive_failures: int = 0
     lacks_receiver: bool = False
 
     def find(self, key: model.Key, uid: str) -> _Followed | None:
@@ -112,8 +112,8 @@ class Notices:
         followed.subject = notice_subjects.with_failures(followed.subject, definition)
         self._update_pending(state, followed)
         if (key, Topic.FAILED_RUNS) not in state.pending:
-            # This topic covers `other_failure`: a scheduler's backfills, or a template's direct runs. There is nothing
-            # to report, so the next notice counts only the failures after this point.
+            # No failed backfill (of a scheduler) or direct run (of a template) awaits a notice.
+            # Save the broker's total of those, so that the next notice counts only later ones.
             failure = followed.subject.other_failure
             _set_failure_baseline(followed, failure.count if failure else 0)
 
@@ -156,7 +156,7 @@ class Notices:
             self._update_pending(state, followed)
         if state.pending:
             await self._deliver(namespace, state)
-        elif state.refusals or not state.resources:
+        elif state.consecutive_failures or not state.resources:
             # Nothing is left to send, so clear the error of a failed attempt, or of a namespace that is now empty.
             self._set_error(namespace, state, error="")
         await self._save(state)
@@ -213,9 +213,10 @@ class Notices:
                 del state.pending[subject.key, topic]
 
     async def _deliver(self, namespace: str, state: _Namespace) -> None:
-        """Post the pending changes as one notice, and record them as reported. After an error, keep them and back off.
+        """Post the pending changes as one notice, and record them as reported.
 
-        If there is no receiver, the changes are dropped without being recorded. That is an error only for a test notice.
+        After an error, they stay pending and the next attempt is delayed. If no receiver is
+        configured, they are dropped unrecorded, unless one is a test notice: that is an error.
         """
         changes = notice_bodies.by_priority(state.pending.values())
         error = ""
@@ -228,11 +229,12 @@ class Notices:
                 error = _NO_RECEIVER
         except receivers.Refused as refusal:
             error = str(refusal)
-        # Any other error means that a receiver may be configured, but its Secret is unreadable or invalid.
-        state.lacks_receiver = receiver is None and error in ("", _NO_RECEIVER)
+        # If `find` itself failed, as on an unreadable Secret, a receiver may still be configured.
+        has_lookup_failed = receiver is None and error not in ("", _NO_RECEIVER)
+        state.lacks_receiver = receiver is None and not has_lookup_failed
         self._set_error(namespace, state, error)
         # The interval doubles with each consecutive failure after the first.
-        factor = min(2 ** max(0, state.refusals - 1), _MAX_BACKOFF)
+        factor = min(2 ** max(0, state.consecutive_failures - 1), _MAX_BACKOFF)
         state.next_request_ms = self._clock.monotonic_ms() + self._settings.notice_interval_seconds * 1_000 * factor
         if error:
             return
@@ -264,8 +266,9 @@ class Notices:
 
     def _set_error(self, namespace: str, state: _Namespace, error: str) -> None:
         """Show a failure to send in the metrics, the log and the Broker's status. An empty `error` clears it."""
-        state.refusals = state.refusals + 1 if error else 0
-        # Create the gauge's series even without an error, because `remove` below can raise KeyError if it is missing.
+        state.consecutive_failures = state.consecutive_failures + 1 if error else 0
+        # Set the gauge in both cases. Without an error, the series is removed again below, and
+        # `remove` can raise KeyError for a series that does not exist.
         self._telemetry.notices_failing.labels(namespace).set(1)
         if error:
             self._telemetry.notices.labels("refused").inc()

@@ -86,6 +86,26 @@ class PoolController:
         state = self._state(resource, deployment)
         ctx.queue.add(model.Key(DEMAND, key.namespace, key.name), self._poll_s(state.spec))
         await self._read_demand(state)
+        deployment, problem, waiting_for = await self._apply_and_diagnose(key, resource, state, deployment)
+        status = pool_status.build(resource, deployment, state.demand, problem, waiting_for, ctx.clock.wall_ms())
+        await ctx.write_status(resource, status)
+        self._measure()
+        # Until the pool is ready and rolled out, check it again with backoff. No watch event would report a pod's
+        # failure, because that does not change the Deployment.
+        is_settled = conditions.is_true(status, Condition.READY) and deployment and rollout.is_complete(deployment)
+        if is_settled:
+            self._backoff.forget(str(key))
+        else:
+            ctx.queue.add(key, self._backoff.next_s(str(key), ctx.settings.poll_seconds))
+
+    async def _apply_and_diagnose(
+        self, key: model.Key, resource: model.Resource, state: _State, deployment: Manifest | None
+    ) -> tuple[Manifest | None, Verdict | None, str]:
+        """Apply the pool's objects, and find out why the pool is not working, if it is not.
+
+        Return its Deployment (or None), its problem (or None), and a message that says what its
+        workers are waiting for (or ""). Raises KubeError for errors that a retry may fix.
+        """
         # If the demand could not be read, `state.reading` is a Verdict that says why.
         problem = state.reading if isinstance(state.reading, Verdict) else None
         waiting_for = ""
@@ -108,16 +128,7 @@ class PoolController:
             problem = Verdict(Reason.BROKER_NOT_READY, f"Secret {n.BINDING} does not exist yet")
         elif problem is None and deployment is not None:
             problem, waiting_for = await self._inspect_workers(key, deployment)
-        status = pool_status.build(resource, deployment, state.demand, problem, waiting_for, ctx.clock.wall_ms())
-        await ctx.write_status(resource, status)
-        self._measure()
-        # Until the pool is ready and rolled out, check it again with backoff. No watch event would report a pod's
-        # failure, because that does not change the Deployment.
-        is_settled = conditions.is_true(status, Condition.READY) and deployment and rollout.is_complete(deployment)
-        if is_settled:
-            self._backoff.forget(str(key))
-        else:
-            ctx.queue.add(key, self._backoff.next_s(str(key), ctx.settings.poll_seconds))
+        return deployment, problem, waiting_for
 
     async def poll(self, namespace: str, name: str) -> None:
         """Read a pool's demand, and queue the pool if it has changed. This makes no Kubernetes requests."""
@@ -328,6 +339,7 @@ def _is_owned(live: Manifest, pool: Pool) -> bool:
 def _fingerprints(manifest: Manifest, live: Manifest) -> tuple[str, str]:
     """Return hashes of the desired manifest and of the live object's version, to detect a change to either."""
     metadata: dict[str, Any] = live["metadata"]
-    # The generation ignores status updates, but not every kind has one. It also ignores labels, so they are added.
+    # Prefer `generation`, which status updates do not change, but not every kind has one. Editing
+    # a label does not change it either, so the labels are hashed too.
     version = metadata.get("generation") or metadata["resourceVersion"]
     return parts.fingerprint(manifest), parts.fingerprint([metadata["uid"], version, metadata.get("labels")])

@@ -98,14 +98,15 @@ class Reconciler:
             ctx.queue.add(key)
             return
         ctx.registry.forget(key, resource.uid)
-        if key.kind in model.DEFINITIONS or self._skipped_finalizer(resource):
+        if key.kind in model.DEFINITIONS or self._may_have_left_flow_running(resource):
             removal = model.Key(context.REMOVAL, key.namespace, resource.uid)
             ctx.registry.removals[removal] = Removal(resource)
             ctx.queue.add(removal)
         if key.kind == model.FLOW_TEMPLATE:
             ctx.queue_dependents(key)
         elif key.kind == model.FLOW_RUN and key not in ctx.registry.entries:
-            # The key is still cached if a new FlowRun has taken the name, and that one must keep its place.
+            # Take the run out of the line of unsubmitted runs. If its key is still cached, a new
+            # FlowRun has taken the name, and the place in the line belongs to that one.
             ctx.run_line.forget(key)
         elif key.kind == model.WORKER_POOL:
             ctx.queue.add(key)
@@ -113,7 +114,7 @@ class Reconciler:
                 # The operator's own pool is still needed, so recreate it.
                 ctx.queue.add(model.Key(context.HANDLERS, key.namespace, ""))
 
-    def _skipped_finalizer(self, resource: model.Resource) -> bool:
+    def _may_have_left_flow_running(self, resource: model.Resource) -> bool:
         """Return whether this FlowRun was deleted without our finalizer, although its flow may be running."""
         return (
             resource.key.kind == model.FLOW_RUN

@@ -172,11 +172,11 @@ class Registry:
             self.outlines[key.namespace].pop(key.name, None)
 
     def may_be_outdated(self, key: model.Key) -> bool:
-        """Return whether an applied definition must be sent to the broker again, although its spec has not changed.
+        """Return whether an applied definition must be sent again, although its spec is unchanged.
 
-        This applies to one that has `$(...)` references, which an earlier release may have ignored, or that uses a
-        template, which it may no longer match. It is sent once after each start of the operator or broker, and after
-        each change of the template.
+        There are two cases: an older AnvilMQ version may have ignored its `$(...)` references, or
+        a template that it uses may have changed. `self.sent` limits this to once after each start
+        of the operator or broker, and once after each change of the template.
         """
         entry = self.entries[key]
         if entry.template:
@@ -235,6 +235,7 @@ class Registry:
         elif pool and pool.reason == Reason.WORKER_FAILED and owner_entry.has_handlers:
             hazard = blockers.no_runner(pool.message)
         elif stored.next_tick_ms and key.name in self.active_cronjobs.get(key.namespace, ()):
+            # The scheduler has a next run, and a CronJob with the same name is not suspended.
             message = f"CronJob {key.name} is active too, so the work may run twice; suspend or delete it"
             hazard = verdicts.Verdict(Reason.CRON_JOB_ACTIVE, message)
         return msgspec.structs.replace(stored, hazard=hazard)
@@ -308,7 +309,7 @@ class Registry:
         return next((name for name in nested_names if self.is_being_applied(namespace, name)), "")
 
     def is_being_applied(self, namespace: str, template: str) -> bool:
-        """Return whether a template's spec is about to be accepted or rejected, without any action by its user."""
+        """Return whether a template only needs the broker to accept or reject its spec."""
         own, *nested = (self.templates.get((namespace, name)) for name in self.inner_templates(namespace, template))
         if own is None:
             return False

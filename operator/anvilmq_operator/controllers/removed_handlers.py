@@ -38,9 +38,10 @@ class RemovedHandlers:
         self._events = events
 
     async def clean_up(self, namespace: str, handler: Mapping[str, Any]) -> bool:
-        """Cancel the jobs of a resource that has lost its last handler. Return False if this must be repeated.
+        """Cancel the jobs of a scheduler or template whose handlers have all been removed.
 
-        Raises KubeError.
+        `handler` is any one of them, since they share a queue and an owner. Return True if the
+        clean-up is complete, or False if it must be repeated. Raises KubeError.
         """
         (queue,) = handler["queues"]
         owner = handler["owner"]
@@ -49,17 +50,17 @@ class RemovedHandlers:
         if queue in self._registry.pooled_queues(namespace) or (broker and broker.state is BrokerState.MISSING):
             return True
         try:
-            # While the broker has a deleted resource's definition, it can start new runs, so the clean-up must be
-            # repeated. Check before cancelling, or a run that starts between the two would be missed.
-            can_get_runs = await self._is_deleted_but_still_in_broker(namespace, owner)
+            # The broker can start new runs until it drops a deleted resource's definition. Check
+            # before cancelling, or a run that starts between the two calls would be missed.
+            may_start_more_runs = await self._is_deleted_but_still_in_broker(namespace, owner)
             if owner["kind"] == model.FLOW_TEMPLATE:
-                await self._fail_runs(namespace, owner, job_name="")  # An empty name selects every step.
+                await self._cancel_template_jobs(namespace, owner, job_name="")  # An empty name selects every step.
             else:
                 await self._cancel_scheduled(namespace, queue, owner)
         except errors.AnvilError as error:
             _log.info("removal_failed", queue=queue, error=str(error))
             return False
-        return not can_get_runs
+        return not may_start_more_runs  # Any later run would need another clean-up.
 
     async def cancel_step_jobs(self, namespace: str, handler: Mapping[str, Any]) -> None:
         """Cancel the jobs of one step that was removed from a template. Raises KubeError."""
@@ -67,7 +68,7 @@ class RemovedHandlers:
         if queue in self._registry.pooled_queues(namespace):
             return  # A user's WorkerPool serves the queue, and may run the jobs.
         try:
-            await self._fail_runs(namespace, handler["owner"], handler["name"])
+            await self._cancel_template_jobs(namespace, handler["owner"], handler["name"])
         except errors.AnvilError as error:
             _log.info("removal_failed", queue=queue, error=str(error))
 
@@ -89,10 +90,11 @@ class RemovedHandlers:
                 return
             request.page_token = page.next_page_token
 
-    async def _fail_runs(self, namespace: str, owner: Mapping[str, str], job_name: str) -> None:
-        """Cancel the unfinished steps that need a removed handler of the template `owner`, which fails their runs.
+    async def _cancel_template_jobs(self, namespace: str, owner: Mapping[str, str], job_name: str) -> None:
+        """Cancel the unfinished jobs that need a removed handler of the template `owner`.
 
-        `job_name` selects one handler. If it is empty, all of the template's handlers have been removed.
+        That fails their runs. `job_name` selects one handler. If it is empty, all of the
+        template's handlers have been removed.
         """
         template = owner["name"]
         queue, prefix = inline.step_target(template, step="")  # A step's job is named prefix + step.
@@ -115,21 +117,30 @@ class RemovedHandlers:
                 and job_name in ("", prefix + node.job.node_key)
             )
 
-        # A loop or a nested template has no jobs until it starts, so only its flow shows that it needs the handler.
+        # Search the flows first. A loop or a nested template adds no jobs to the handler's queue
+        # until it starts, so listing that queue would miss it.
         async for root in self._unfinished_flows(namespace, affected_templates):
-            lost_steps = [(node, is_cleanup) for node, is_cleanup in _unfinished_nodes(root) if needs_handler(node)]
+            unrunnable = [(node, is_cleanup) for node, is_cleanup in _unfinished_nodes(root) if needs_handler(node)]
             if is_deleted:
-                # First free the run's concurrency slots. The steps that keep them are found through the unfinished lost
-                # steps, so in the opposite order a crash in between would leave them behind.
+                # Also cancel the sibling steps that would keep the run's concurrency slot. Do so
+                # first: they are found through the unrunnable steps, so a retry after a crash
+                # could not find them once those are cancelled.
                 for node in await self._find_steps_keeping_slots(namespace, root, needs_handler):
                     await self._cancel_step(namespace, node.job.job_id, reason)
             # Go backwards. Clean-up steps are listed last, and cancelling the other steps first would start them.
-            for node, _ in reversed(lost_steps):
+            for node, _ in reversed(unrunnable):
                 await self._cancel_step(namespace, node.job.job_id, reason)
-            if names := [node.job.node_key for node, is_cleanup in lost_steps if is_cleanup]:
+            if names := [node.job.node_key for node, is_cleanup in unrunnable if is_cleanup]:
                 await self._warn_of_lost_cleanup(namespace, owner, root.job.job_id, names)
 
-        # Finally, cancel the handler's jobs in any other flow, such as steps that a durable handler has called.
+        await self._cancel_remaining_jobs(namespace, queue, job_name, prefix, reason)
+
+    async def _cancel_remaining_jobs(self, namespace: str, queue: str, job_name: str, prefix: str, reason: str) -> None:
+        """Cancel a queue's unfinished jobs whose names start with a template's `prefix`.
+
+        This finds the template's steps in other flows, such as those that a durable handler has
+        called. If `job_name` is not empty, only the jobs with that name are cancelled.
+        """
         wanted = job_service_pb2.JobFilter(queue=queue, name=job_name, search=prefix, states=_UNFINISHED)
         request = job_service_pb2.ListJobsRequest(filter=wanted, page_size=PAGE, skip_total=True)
         fetch = partial(self._brokers.call, namespace, "ListJobs", lambda admin: admin.list_jobs(request))
@@ -152,21 +163,22 @@ class RemovedHandlers:
     async def _find_steps_keeping_slots(
         self, namespace: str, root: flow_service_pb2.FlowTree, is_lost: Callable[[flow_service_pb2.FlowTree], bool]
     ) -> list[flow_service_pb2.FlowTree]:
-        """Return the extra steps to cancel so that runs which have lost a handler give up their concurrency slots.
+        """Return the steps to cancel so that runs which cannot succeed free their slots.
 
-        `is_lost` says whether a step's handler is gone. Its sibling steps, such as a pending approval, could keep the
-        run and its slot forever. So this returns the unfinished siblings, last first, except for clean-up steps.
+        A step is *lost* if its handler is gone, which `is_lost` tests. Its siblings, such as a
+        pending approval, could keep the run and its concurrency slot forever. If the run has a
+        concurrency limit, this returns its unfinished siblings, last first, except clean-up steps.
         """
-        doomed: list[flow_service_pb2.FlowTree] = []
+        to_cancel: list[flow_service_pb2.FlowTree] = []
         for graph in (root, *(node for node, _ in _unfinished_nodes(root))):
             steps = [step for step in graph.children if not step.job.finished_at_ms]
-            others = [step for step in steps if not (is_lost(step) or step.step.cleanup)]
-            # Ask any lost step's job whether its run has a concurrency limit. Skip a step that is a nested template,
-            # because this loop visits it as a `graph` of its own.
+            siblings = [step for step in steps if not is_lost(step) and not step.step.cleanup]
+            # The job of any lost step shows whether its run has a concurrency limit. A step that
+            # runs a nested template is skipped, because this loop visits it as its own `graph`.
             lost = next((step for step in steps if is_lost(step) and not step.step.template), None)
-            if others and lost is not None and await self._needs_slot(namespace, lost.job.job_id):
-                doomed += reversed(others)
-        return doomed
+            if siblings and lost is not None and await self._needs_slot(namespace, lost.job.job_id):
+                to_cancel += reversed(siblings)
+        return to_cancel
 
     async def _needs_slot(self, namespace: str, job_id: str) -> bool:
         """Return whether a step's job belongs to a run with a concurrency limit, which its headers record."""

@@ -124,7 +124,7 @@ class Resync:
         except errors.AnvilError as error:
             ctx.log.info("round_failed", namespace=namespace, error=str(error))
             return
-        # Finding out what blocks a scheduler's run takes another call to the broker. Stop trying after one has failed.
+        # `_with_blocker` asks the broker what blocks a scheduler's run. Stop after one failure.
         can_inspect = True
         pooled = ctx.registry.pooled_queues(namespace)
         for key, entry in before.items():
@@ -141,7 +141,8 @@ class Resync:
                     can_inspect = False
             latest = ctx.registry.entries.get(key)
             if latest is not entry:
-                # The entry changed during the call, so the list may be stale. Requeue it only if it is waiting.
+                # A watch event replaced the entry during the calls above, so `stored` may be stale.
+                # Skip the comparison, but still retry a resource that is waiting to be applied.
                 if latest is not None and _is_waiting(latest):
                     ctx.queue.add(latest.key)
                 continue
@@ -185,13 +186,20 @@ class Resync:
                 registry.active_cronjobs[namespace] = active
 
     def _queue_schedulers_to_show_outage(self, namespace: str) -> None:
-        """Queue the schedulers whose status does not yet show the effect of a broker that is down."""
+        """While a broker is down, queue the schedulers whose status must change as a result.
+
+        That is either to report the outage, or to report that a run has become overdue.
+        """
         now_ms, broker = self._ctx.clock.wall_ms(), self._ctx.registry.brokers.get(namespace)
         for entry in self._ctx.registry.of(namespace, model.JOB_SCHEDULER):
-            is_shown = entry.has_handlers or entry.health_reason == Reason.BROKER_NOT_READY
-            outage = run_health.outage(broker.lost_node if broker else "", is_shown=is_shown)
-            is_hidden = outage is not None and outage.message != entry.health_message
-            if entry.synced and (is_hidden or (0 < entry.overdue_at_ms <= now_ms and not entry.is_overdue)):
+            # `outage` is the condition that the scheduler should have, or None. Unless the broker's
+            # node is lost, only a scheduler that has handlers or already shows the outage gets one.
+            should_show = entry.has_handlers or entry.health_reason == Reason.BROKER_NOT_READY
+            outage = run_health.outage(broker.lost_node if broker else "", is_shown=should_show)
+            is_outage_unreported = outage is not None and outage.message != entry.health_message
+            has_deadline = entry.overdue_at_ms > 0
+            is_newly_overdue = has_deadline and entry.overdue_at_ms <= now_ms and not entry.is_overdue
+            if entry.synced and (is_outage_unreported or is_newly_overdue):
                 self._ctx.queue.add(entry.key)
 
     async def _with_blocker(self, key: model.Key, stored: Stored, pooled: set[str]) -> Stored:

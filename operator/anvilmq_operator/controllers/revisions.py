@@ -81,7 +81,8 @@ async def sweep(ctx: Context, template: model.Resource, status: dict[str, Any]) 
             # Keep the current revision and those with runs, or none if the operator is set not to run handlers.
             needed = {stored.owner.spec_hash, *stored.runs.outdated_spec_hashes}
             await _keep_only(ctx, template, needed if ctx.settings.runs_handlers else set())
-        # Uncounted runs are those that do not count toward the template's concurrency limit. The status shows them too.
+        # Outdated runs are on older revisions, and uncounted runs are outside the template's
+        # concurrency limit. Another sweep is needed until the status shows zero for both.
         if not stored.runs.outdated and not stored.runs.uncounted:
             return status
     except errors.NotFound:

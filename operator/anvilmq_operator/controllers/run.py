@@ -12,6 +12,7 @@ from anvilmq.pods import attempt
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.clients import observe, runs
 from anvilmq_operator.controllers.context import Context
+from anvilmq_operator.controllers.registry import PollResult
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import attempts, definition, notices, verdicts
 from anvilmq_operator.plan import run as plan
@@ -27,6 +28,7 @@ LOST_POD_S: Final = 60
 
 async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | None) -> None:
     """Submit, update or expire a FlowRun. If `resource` is None, read it from the API server."""
+    # The poller, which asks the broker about flows, leaves its result here and queues the run.
     polled = ctx.registry.flows.pop(key, None)
     # After polling the broker, fetch the FlowRun again, because the copy from the watch event may be stale.
     current = resource if resource is not None and polled is None else await observe.resource(ctx.kube, key)
@@ -37,27 +39,16 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
     ctx.remember(current)
     if current.deleting:
         return
-    # If the poller has news of this run's flow, only write that. A finished run changes only if it was retried.
-    if (
-        polled is not None
-        and polled.id == plan.flow_id(current)
-        and (not plan.is_finished(current) or plan.was_retried(current, polled.summary))
-    ):
-        now = ctx.clock.wall_ms()
-        if polled.error:
-            status = plan.waiting(current, polled.error, now)
-        else:
-            status = plan.polled(current, polled.summary, polled.blocker, now, polled.steps)
-            if polled.warnings:
-                status["warnings"] = polled.warnings
-        await _write(ctx, current, status)
+    if polled is not None and _poll_applies(polled, current):
+        await _write(ctx, current, _status_from_poll(polled, current, ctx.clock.wall_ms()))
         return
     step = await _prepare_step(ctx, key, current)
     if step.status is not None:
         try:
             written = await _write(ctx, current, step.status)
         except KubeError as error:
-            # A run whose status may not be written cannot be submitted, so later runs need not wait behind it.
+            # If the operator is forbidden to write the status, it cannot submit this run. Tell the
+            # line of unsubmitted runs, so that later ones do not wait behind it.
             ctx.run_line.note_rejection(key, is_denied=error.is_denied)
             raise
         current = msgspec.structs.replace(current, status=step.status)
@@ -69,12 +60,34 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
         await _record_and_expire(ctx, current, step.expires_ms)
 
 
+def _poll_applies(polled: PollResult, resource: model.Resource) -> bool:
+    """Return whether a poll is about this run's flow, and the run is unfinished or was retried."""
+    if polled.id != plan.flow_id(resource):
+        return False
+    return not plan.is_finished(resource) or plan.was_retried(resource, polled.summary)
+
+
+def _status_from_poll(polled: PollResult, resource: model.Resource, now_ms: int) -> dict[str, Any]:
+    """Build a FlowRun's status from the polled state of its flow, or from the poll's error."""
+    if polled.error:
+        return plan.waiting(resource, polled.error, now_ms)
+    status = plan.polled(resource, polled.summary, polled.blocker, now_ms, polled.steps)
+    if polled.warnings:
+        status["warnings"] = polled.warnings
+    return status
+
+
 async def finalize(ctx: Context, resource: model.Resource) -> None:
-    """Cancel a deleted FlowRun's flow and, with CancelAndWait, wait for its clean-up. The deletion has a deadline."""
-    retry_s, reported, flow_id = FIRST_WAIT_S, False, None
+    """Cancel a deleted FlowRun's flow and, with CancelAndWait, wait for its clean-up.
+
+    Errors are retried with backoff. At the deletion's deadline, this posts a warning and gives up.
+    """
+    retry_s = FIRST_WAIT_S
+    is_error_reported = False  # Only the first of consecutive errors is written to the status.
+    flow_id: str | None = None  # This is set once the flow has been cancelled.
     while True:
         try:
-            # The flow may have been submitted after this event was sent.
+            # Read the FlowRun again, because its flow may have been submitted in the meantime.
             live = await observe.resource(ctx.kube, resource.key)
             if live is None or live.uid != resource.uid:
                 return
@@ -82,18 +95,24 @@ async def finalize(ctx: Context, resource: model.Resource) -> None:
             if not plan.needs_cancellation(resource) or await _has_no_flow_or_no_broker(ctx, resource):
                 return
             flow_id = flow_id or await _cancel(ctx, resource)
-            if not flow_id or (cleaning := await _follow_cleanup(ctx, resource, flow_id)) is None:
+            if not flow_id:
+                return  # The flow does not exist.
+            still_cleaning_up = await _follow_cleanup(ctx, resource, flow_id)
+            if still_cleaning_up is None:
                 return
-            resource, wait_s, reported = cleaning, ctx.settings.poll_seconds, False
+            resource = still_cleaning_up  # This copy has the updated status.
+            wait_s = ctx.settings.poll_seconds
+            is_error_reported = False
         except (KubeError, errors.AnvilError) as error:
             action = "follow the flow's clean-up" if flow_id else "cancel the flow"
             cause = (
                 str(error) if isinstance(error, KubeError) else f"cannot {action} because the broker is not responding"
             )
-            if not reported:
-                reported = True
+            if not is_error_reported:
+                is_error_reported = True
                 await _report_deleting(ctx, resource, plan.deleting(resource, cause, ctx.clock.wall_ms()))
-            wait_s, retry_s = retry_s, min(retry_s * 2, MAX_WAIT_S)
+            wait_s = retry_s
+            retry_s = min(retry_s * 2, MAX_WAIT_S)
         if ctx.clock.wall_ms() >= plan.deletion_deadline_ms(resource, ctx.clock.wall_ms()):
             break
         await ctx.clock.sleep(wait_s * random.uniform(0.8, 1.2))
@@ -115,14 +134,15 @@ async def cancel_deleted(ctx: Context, resource: model.Resource) -> None:
 
 
 async def _prepare_step(ctx: Context, key: model.Key, resource: model.Resource) -> plan.Step:
-    """Decide on a FlowRun's next action, and queue the default Broker or the later check that it needs.
+    """Decide on a FlowRun's next action. The caller writes the step's status and submits the run.
 
-    The caller writes the step's status and submits the run.
+    If the step asks for it, this queues the creation of a default Broker, or a later check.
     """
     broker = await ctx.broker(key.namespace)
     name = resource.spec["templateRef"]["name"]
     if not (plan.flow_id(resource) or plan.is_finished(resource)):
-        # Runs that share a concurrency limit are submitted in order, so all of the waiting ones must be known.
+        # Runs that share a concurrency limit are submitted in order, so first load any waiting
+        # ones that the watch has not delivered yet.
         await ctx.run_line.complete(key.namespace)
     # A finished run gets an empty view. Its template may be gone, and each lookup would then cost an API request.
     template = TemplateView(name) if plan.is_finished(resource) else await ctx.template(key.namespace, name)
@@ -133,7 +153,8 @@ async def _prepare_step(ctx: Context, key: model.Key, resource: model.Resource) 
         ctx.needs_broker(key.namespace)
     if step.recheck_ms is not None:
         ctx.queue.add(key, (step.recheck_ms - ctx.clock.wall_ms()) / 1_000)
-    # Argo CD and Helm create an early hook before the ordinary resources of its release, such as its template.
+    # If the run is an Argo CD or Helm hook, such as pre-upgrade, it can be created before the
+    # same release updates its template. Warn once that it may use the old template.
     is_first_reconciliation = "conditions" not in resource.status
     if is_first_reconciliation and plan.may_run_previous_release(resource, template):
         message = (
@@ -146,7 +167,9 @@ async def _prepare_step(ctx: Context, key: model.Key, resource: model.Resource) 
 
 async def _has_no_flow_or_no_broker(ctx: Context, resource: model.Resource) -> bool:
     """Return whether there is no flow to cancel, or no running broker to cancel it."""
-    if not plan.flow_id(resource) and "submitTime" not in resource.status:
+    # `submitTime` is saved before the flow is submitted, so a flow may exist without a known ID.
+    may_have_flow = plan.flow_id(resource) or "submitTime" in resource.status
+    if not may_have_flow:
         return True
     namespace = resource.key.namespace
     if not await observe.namespace_is_active(ctx.kube, namespace):
@@ -269,11 +292,16 @@ async def _expire(ctx: Context, resource: model.Resource, expires_ms: int) -> bo
     if left_ms > 0:
         ctx.queue.add(resource.key, left_ms / 1_000)
         return False
-    if ctx.notices.is_pending(resource.key) and -left_ms < notices.MAX_AGE_MS:
+    # Keep a failed run for a limited time while the notice (alert) about it is still unsent.
+    overdue_ms = -left_ms
+    if ctx.notices.is_pending(resource.key) and overdue_ms < notices.MAX_AGE_MS:
         ctx.queue.add(resource.key, ctx.settings.notice_interval_seconds)
         return False
     if tool := plan.recreated_by(resource):
-        if plan.record(resource) is None:  # Otherwise, the new annotation causes another reconciliation.
+        # If the annotation that records the outcome is outdated, the caller updates it, which
+        # causes another reconciliation. Leave the Event to that one, so it is not posted twice.
+        is_annotation_current = plan.record(resource) is None
+        if is_annotation_current:
             message = (
                 f"the FlowRun is kept because {tool} would recreate it and run it again; remove its manifest instead"
             )

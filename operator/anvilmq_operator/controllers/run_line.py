@@ -78,9 +78,9 @@ class RunLine:
         pending = line[key.name]
         pending.has_begun_submission = "submitTime" in resource.status
         reason = conditions.reason_of(resource.status, Condition.SUCCEEDED)
-        # A restart of the operator loses the arrival numbers, which could reorder runs in the middle of a long wait. So
-        # runs that have to wait give up their numbers now.
-        if reason == Reason.TEMPLATE_NOT_READY:  # This covers the run itself and those that arrived before it.
+        # Arrival numbers are lost when the operator restarts, which would reorder runs during a
+        # long wait. To keep their order stable, clear the numbers as soon as such a wait begins.
+        if reason == Reason.TEMPLATE_NOT_READY:  # Clear this run's, and those of earlier arrivals.
             self._forget_arrivals(key.namespace, up_to=pending.arrival)
         elif reason in WAITING:  # The broker is unavailable, which delays every run.
             self._forget_arrivals(key.namespace, up_to=math.inf)
@@ -177,7 +177,8 @@ class RunLine:
         That is also the order that they would have after a restart of the operator.
         """
         for pending in self._pending[namespace].values():
-            if 0 < pending.arrival <= up_to:
+            has_number = pending.arrival > 0
+            if has_number and pending.arrival <= up_to:
                 pending.arrival = 0
                 self._wake_followers(pending.key)  # One of them may now be ahead of it.
 
@@ -192,14 +193,15 @@ class RunLine:
     def _can_start(self, pending: _Pending) -> bool:
         """Return whether a run can be submitted, now or as soon as the operator has applied an edit of its template."""
         if pending.has_begun_submission:
-            return True
+            return True  # Its flow may already exist, so its template no longer matters.
         template = self._registry.templates.get((pending.key.namespace, pending.template))
         if template is None:
             return False
-        is_applied = bool(template.hash)
+        is_applied = bool(template.hash)  # The hash is empty until the broker has the current spec.
         if not (is_applied or self._registry.is_being_applied(pending.key.namespace, pending.template)):
             return False
-        return not pending.version or pending.version == template.version
+        accepts_any_version = not pending.version
+        return accepts_any_version or pending.version == template.version
 
     def _wake_followers(self, key: model.Key) -> None:
         for follower in self._followers.pop(key, ()):

@@ -78,10 +78,14 @@ class UpgradeBackups:
         self._backups.pop(namespace, None)
 
     async def run(self, key: model.Key) -> None:
-        """Try to make a requested backup. If the broker is busy or unreachable, the next `poll` tries again."""
+        """Try to make the backup that `poll` has queued. `key.name` is the new image.
+
+        If the broker is busy or unreachable, the next `poll` tries again. After a success or a
+        permanent failure, the Broker is queued so that its image can change.
+        """
         backup = self._backups.get(key.namespace)
         if backup is None or backup.change.image != key.name or not backup.change.is_pending:
-            return
+            return  # The request has been dropped, replaced or completed since it was queued.
         backup.is_calling = True
         try:
             name = await self._find_earlier(key.namespace, backup.change)

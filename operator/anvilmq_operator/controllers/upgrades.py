@@ -101,7 +101,11 @@ class Upgrades:
             self._queue_affected()
 
     def set_blocked(self, namespace: str) -> None:
-        """Mark a Broker that cannot be reconciled as absent until its next `advance`, so that the others can go first."""
+        """Mark a Broker that cannot be reconciled as absent, so that the others can go first.
+
+        Its pending backup is dropped, because it could become stale. The next `advance` clears
+        the mark.
+        """
         followed = self._followed.get(namespace)
         if followed is not None and not followed.is_blocked:
             followed.is_blocked = True
@@ -150,13 +154,14 @@ class Upgrades:
 
         progress = self._progress()
         decision = upgrade.decide(member, progress, self._policy, now_ms, is_running=is_running)
-        # If the user has just removed spec.image, that edit takes effect at once, even for a bystander.
-        is_bystander = namespace in progress.bystanders and not member.was_pinned
-        if is_bystander and image_changes.is_restarting(observed, spec, now_ms):
-            # A broker that is down cannot be backed up. This one should be back soon, so keep its image for now.
+        # A bystander that is only restarting keeps its image until it is back and can be backed
+        # up. The exception is one that had spec.image set, because removing that applies at once.
+        may_wait_for_restart = namespace in progress.bystanders and not member.was_pinned
+        if may_wait_for_restart and image_changes.is_restarting(observed, spec, now_ms):
             decision = upgrade.Decision(member.image, member.turn)
 
-        # The Broker keeps its current image until the backup has an outcome.
+        # The Broker keeps its current image until the backup has an outcome. Its turn then moves
+        # from the BackingUp phase to Restarting.
         is_backing_up = self._advance_backup(followed, observed, spec, decision.image)
         turn = decision.turn if is_backing_up else upgrade.after_backup(decision.turn, self._policy, now_ms)
         followed.member = replace(member, turn=turn)
@@ -214,7 +219,11 @@ class Upgrades:
         return followed
 
     def _advance_backup(self, followed: _Followed, observed: Observed, spec: model.BrokerSpec, image: str) -> bool:
-        """Record a change to `image` if there is one, and request its backup. Return True while that is pending."""
+        """Return whether the Broker must wait for a backup before it gets `image`.
+
+        If `image` is new to it, this adds the change to its history (newest first), requests the
+        backup, and stores the outcome once there is one.
+        """
         namespace = followed.member.namespace
         changes = image_changes.updated(followed.changes, observed, spec, image, self._clock.wall_ms())
         if changes and changes[0].is_pending:
@@ -223,7 +232,7 @@ class Upgrades:
         followed.changes = changes
         if changes and changes[0].is_pending:
             return True
-        self.backups.forget(namespace)
+        self.backups.forget(namespace)  # No backup is awaited, so drop any request for one.
         return False
 
     def _abandon_backup(self, followed: _Followed) -> None:
@@ -241,7 +250,7 @@ class Upgrades:
         return upgrade.progress(members, self._policy, self._clock.wall_ms())
 
     def _queue_affected(self) -> Progress:
-        """Recompute and return the upgrade's progress, and queue the Brokers that it affects since the last call."""
+        """Return the upgrade's new progress, and queue the Brokers that its change affects."""
         before = self._last_progress
         state = self._progress()
         self._last_progress = state
@@ -251,7 +260,8 @@ class Upgrades:
             # Every waiting Broker shows in its UpToDate condition whether the upgrade has stopped.
             affected |= {name for name, one in self._followed.items() if upgrade.is_waiting(one.member, self._policy)}
         if before.is_proof_awaited and not state.is_proof_awaited:
-            # A Broker on a replaced volume may not succeed while others wait for the first success. Now it may.
+            # Running on a replaced volume does not prove that the image can open existing data,
+            # so such a Broker's turn could not succeed while others awaited that proof. Now it can.
             affected |= {name for name, one in self._followed.items() if one.member.has_new_volume}
         for namespace in affected:
             self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
@@ -281,6 +291,7 @@ def _with_spec_and_health(broker: model.Resource, member: Member) -> Member:
     return replace(
         member,
         pinned_image=broker.spec.get("image") or "",
+        # The condition dates from the last reconciliation, so it shows the previous spec.
         was_pinned=conditions.reason_of(status, Condition.UP_TO_DATE) == Reason.PINNED,
         is_healthy=conditions.is_true(status, Condition.READY) and not (is_stalled or is_unreachable),
         is_absent=False,  # The caller sets this again if it still applies.

@@ -177,8 +177,11 @@ def is_failure_due(job: Live, job_pods: Sequence[Live]) -> bool:
         return False
     if ending(job) is not None:
         return True
-    will_end_soon = len(job_pods) == 1 and is_finished(job_pods[0]) and not pods.is_deleting(job_pods[0])
-    return not will_end_soon
+    if len(job_pods) != 1:
+        return True  # The failed pod is gone, or another has been started.
+    pod = job_pods[0]
+    is_replacement = not is_finished(pod)
+    return is_replacement or pods.is_deleting(pod)
 
 
 def _annotation(job: Live, name: str) -> str:
@@ -186,15 +189,17 @@ def _annotation(job: Live, name: str) -> str:
 
 
 def disruption(job: Live, job_pods: Sequence[Live]) -> str:
-    """Describe how the Job's newest pod was evicted, preempted or deleted before it finished, or else return "".
+    """Describe how the Job's newest pod was evicted, preempted or deleted before it finished.
 
-    `job_pods` are ordered from oldest to newest. Pass an empty `job` to judge a pod by its own status alone.
+    Return "" if it was not. `job_pods` are ordered from oldest to newest. Pass an empty `job` to
+    judge a pod by its own status alone.
     """
     if recorded_failure(job):
         return ""  # The pod had already failed by itself.
     if recorded := _annotation(job, DISRUPTION):
         return recorded
     if not job_pods:
+        # A failed Job would normally keep its pod, so something else has deleted it.
         is_job_failed = (ending(job) or {}).get("type") == "Failed"
         return "the pod was deleted" if is_job_failed else ""
     pod = job_pods[-1]
@@ -205,13 +210,24 @@ def disruption(job: Live, job_pods: Sequence[Live]) -> str:
     was_evicted = mark is not None and is_finished(pod)
     if not pods.is_deleting(pod) and not was_evicted:
         return ""
-    # The disruption began with the mark, or else with the deletion, one grace period before deletionTimestamp.
-    began_ms = conditions.parse_ms(mark.get("lastTransitionTime")) if mark else None
-    if began_ms is None and (deadline_ms := conditions.parse_ms(metadata.get("deletionTimestamp"))) is not None:
-        began_ms = deadline_ms - metadata.get("deletionGracePeriodSeconds", 0) * 1_000
-    ends = [container_state(pod, name).get("terminated", {}).get("finishedAt") for name in main_containers(pod)]
-    if began_ms and all(end and (conditions.parse_ms(end) or 0) < began_ms for end in ends):
+    if _finished_before_disruption(pod, mark):
         return ""  # A drain also deletes pods that have already finished.
     if mark:
         return f"pod {metadata['name']} was evicted ({mark.get('reason', 'no reason given')})"
     return f"pod {metadata['name']} was deleted"
+
+
+def _finished_before_disruption(pod: Live, disruption_target: Live | None) -> bool:
+    """Return whether all of a pod's main containers exited before its eviction or deletion began.
+
+    An eviction begins when the pod gets its DisruptionTarget condition. A deletion begins one
+    grace period before `deletionTimestamp`.
+    """
+    metadata = pod["metadata"]
+    began_ms = conditions.parse_ms(disruption_target.get("lastTransitionTime")) if disruption_target else None
+    if began_ms is None and (deadline_ms := conditions.parse_ms(metadata.get("deletionTimestamp"))) is not None:
+        began_ms = deadline_ms - metadata.get("deletionGracePeriodSeconds", 0) * 1_000
+    ends = [container_state(pod, name).get("terminated", {}).get("finishedAt") for name in main_containers(pod)]
+    if not began_ms:
+        return False
+    return all(end and (conditions.parse_ms(end) or 0) < began_ms for end in ends)

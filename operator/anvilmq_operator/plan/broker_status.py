@@ -68,6 +68,7 @@ def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, n
     result = view.with_conditions(observed.broker, tuple(desired), now_ms)
     if not on_postgres:
         result["conditions"] = [item for item in result["conditions"] if item["type"] != Condition.DATABASE_AVAILABLE]
+    # Drop the previous values of the optional fields. Those that still apply are set again below.
     for name in _OPTIONAL_FIELDS:
         result.pop(name, None)
     if node := _node_holding_volume(observed, now_ms):
@@ -266,10 +267,11 @@ def _reconciling(
         update = rollout.progress(observed.deployment, _unready_message(observed, broker, outcome))
         if update:
             return update
-    if plan.is_resizing(observed) and not observed.deployment:
+    runs_on_volume = not observed.deployment
+    if plan.is_resizing(observed) and runs_on_volume:
         return conditions.reconciling(active=True, reason=Reason.RESIZING, message="the volume is being expanded")
     # If this reconciliation has acted (changed an object), `observed` does not show the resulting rollout yet.
-    if outcome.acted or (not observed.deployment and not pods.is_settled(observed.stateful_set)):
+    if outcome.acted or (runs_on_volume and not pods.is_settled(observed.stateful_set)):
         return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message="a rollout is in progress")
     if why_edit_waits := outcome.awaited:
         return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message=why_edit_waits)

@@ -134,7 +134,8 @@ def decide(
     # If the Broker is missing and cannot be created, an applied definition must not stay Ready, because no other
     # status would show that it has stopped working.
     synced = is_applied(resource) and not broker.missing_cause
-    # An unchanged template is sent again if the broker has never checked it for warnings.
+    # An applied definition is sent again only if the broker's copy differs, or if it is a template
+    # with a `when` step that the broker has never checked for warnings.
     if synced and not drifted and not needs_warnings(resource, broker):
         return Step(status=_synced_status(resource, stored, now_ms))
     obstacle = _obstacle(resource, broker, template)
@@ -279,8 +280,8 @@ def _with_hash(resource: model.Resource, status: dict[str, Any], stored: Stored,
     if stored.warnings is None:
         return status  # The broker has not checked the template this time, so any earlier warnings stay.
     status.pop("warnings", None)
-    # A template with `when` conditions is sent again and again while its status has no `warnings` field (see
-    # `needs_warnings`), so it gets the field even if the list is empty.
+    # For a template with a `when` step, a missing `warnings` field means "not checked yet", and
+    # causes it to be sent again. So it gets the field even if the list is empty.
     if stored.warnings or _has_conditions(resource):
         status["warnings"] = list(stored.warnings)
     return status
@@ -368,6 +369,10 @@ def with_condition(
 
 
 def _template_summary(resource: model.Resource) -> dict[str, Any]:
+    """Return the status fields that give a template's size and queues.
+
+    A template has either `steps`, which form a graph, or `nodes`, which form a tree.
+    """
     spec = model.parse(resource.spec, TemplateSpec)
     if spec.steps:
         own_queue, _ = inline.step_target(resource.key.name, "")

@@ -63,7 +63,8 @@ def updated(changes: Changes, observed: Observed, spec: model.BrokerSpec, image:
     if current in ("", image):
         return earlier  # The Broker is new, or already has the image.
     if changes and not changes[0].applied and (changes[0].previous_image, changes[0].image) == (current, image):
-        # This change is already recorded. If the broker has gone down since, keep waiting for the backup.
+        # This change is already recorded. Unlike for a new one, an outage is no reason to skip
+        # the backup, so keep waiting for it.
         change = changes[0]
         cause = _lasting_obstacle(observed, spec)
     else:
@@ -71,10 +72,10 @@ def updated(changes: Changes, observed: Observed, spec: model.BrokerSpec, image:
         cause = _lasting_obstacle(observed, spec) or _outage(observed)
     if change.is_pending and cause:
         change = change.without_backup(cause)
-    return (change, *_make_room(earlier))
+    return (change, *_drop_one_if_full(earlier))
 
 
-def _make_room(changes: Changes) -> Changes:
+def _drop_one_if_full(changes: Changes) -> Changes:
     """Drop one change from a full history: the oldest that has no backup, or else the oldest of all.
 
     A rollback or a fixed image is a change too, and must not displace the backup from before the upgrade.
@@ -116,9 +117,10 @@ def is_restarting(observed: Observed, spec: model.BrokerSpec, now_ms: int) -> bo
 
 
 def has_backup_location(observed: Observed, spec: model.BrokerSpec) -> bool:
-    """Return whether the StatefulSet's pod template already has the location from `spec.backup`.
+    """Return whether the StatefulSet's pod template has the backup location from `spec.backup`.
 
-    It may not, because one edit can change both the location and the image.
+    The broker reads where to store backups from an environment variable. That can be outdated,
+    because one edit of the Broker can change both the location and the image.
     """
     if observed.stateful_set is None:
         return False

@@ -108,15 +108,17 @@ def change_of(topic: Topic, subject: Subject, record: Record, situation: Situati
 def updated_silently(subject: Subject, record: Record, situation: Situation) -> Record:
     """Return a scheduler's record with the updates that are saved without sending a notice.
 
-    Only the first failed run of a series gets a notice. This records the later ones as reported, until runs succeed.
+    When runs fail one after another, only the first gets a notice, which puts RUN_FAILED in
+    `record.reasons`. While it is there, each later failure is recorded as already reported.
     """
     if Reason.RUN_FAILED not in record.reasons:
         return record
     failure = subject.scheduled_failure
     has_no_recent_failure = failure is None or situation.has_settled(failure.at_ms)
-    if subject.reading.health is not Health.HEALTHY and subject.reading.runs_succeed and has_no_recent_failure:
-        # The series is over. A recovery notice would clear RUN_FAILED, but none is sent while the scheduler is not
-        # healthy for some other reason. Clear it here, so that the next failure gets a notice.
+    have_failures_ended = subject.reading.runs_succeed and has_no_recent_failure
+    if have_failures_ended and subject.reading.health is not Health.HEALTHY:
+        # Normally a recovery notice clears RUN_FAILED, but something else keeps this scheduler
+        # from being healthy. Clear it here, so that the next failed run gets a notice.
         return replace(record, reasons=tuple(reason for reason in record.reasons if reason != Reason.RUN_FAILED))
     if failure is not None:
         return replace(record, failure=failure.mark)  # The notice that was sent covers this failure too.
@@ -133,10 +135,12 @@ def _test(subject: Subject, record: Record, _situation: Situation) -> Change | N
 
 def _failed_runs(subject: Subject, record: Record, situation: Situation) -> Change | None:
     """Return the change for a recent, unreported failure of a FlowRun, a backfill or a template's direct run."""
+    # A FlowRun's failure comes from its status. The other two kinds come from the broker.
     failure = subject.reading.failure or subject.other_failure
     if failure is None or not _is_news(failure, reported_mark=record.run, situation=situation):
         return None
-    # Count the failures since the last notice, but at least one, because a restore can lower the broker's count.
+    # `failure.count` is the broker's running total, and `record.count` is that total at the last
+    # notice. Report at least one, because a restore from a backup can lower the total.
     # Without a recorded count, only the latest failure is known to be new.
     count = 1 if record.count is None else max(1, failure.count - record.count)
     updates = {"run": failure.mark, "count": failure.count}
@@ -169,8 +173,8 @@ def _health(subject: Subject, record: Record, situation: Situation) -> Change | 
     if problems and _is_repeat_due(record, situation):
         return replace(_report(subject, problems[0], record, situation), is_repeat=True)
     if record.reasons and _has_recovered(subject, record, situation):
-        # If a run fails while this notice is being sent, `updated_silently` stores its mark in `failure`, as if it had
-        # been reported. Writing the old value back after the send undoes that, so the run gets its own notice.
+        # `updates` is applied after the notice is sent. A run that fails during the send would be
+        # marked as reported in `record.failure`, so restore this value to give it a notice.
         updates = {"reasons": (), "time": "", "failure": record.failure}
         return Change(subject, Topic.HEALTH, RECOVERED, subject.reading.since_ms, updates)
     return None
@@ -186,7 +190,7 @@ def _problems(subject: Subject, record: Record, situation: Situation) -> list[Pr
     if failure is None:
         return problems
     for index, problem in enumerate(problems):
-        if problem.reason == Reason.RUN_FAILED:
+        if problem.reason == Reason.RUN_FAILED:  # The status still shows the failure.
             problems[index] = replace(problem, run_id=failure.run_id)
             return problems
     if _is_news(failure, reported_mark=record.failure, situation=situation):
@@ -199,10 +203,11 @@ def _is_due(subject: Subject, problem: Problem, situation: Situation) -> bool:
     if problem.must_settle and not situation.has_settled(problem.since_ms):
         return False
     if subject.key.kind == model.BROKER or problem.reason == Reason.RUN_FAILED:
-        return True
+        return True  # These are reported whatever the broker's health.
     if situation.broker is None:
         return problem.reason in _NO_BROKER  # Without a Broker, only its absence is worth a notice.
-    # After an outage, workers must reconnect and missed runs must finish. The Broker's own notice covers that time.
+    # Any other problem may be a side effect of an outage, which has its own notice. Wait until
+    # the broker has been healthy long enough for workers to reconnect and missed runs to finish.
     broker = situation.broker.reading
     return broker.health is Health.HEALTHY and situation.has_settled(broker.since_ms)
 
@@ -228,7 +233,8 @@ def _has_recovered(subject: Subject, record: Record, situation: Situation) -> bo
     if subject.reading.health is not Health.HEALTHY or subject.stuck is not None:
         return False
     if subject.key.kind != model.JOB_SCHEDULER:
-        # After the operator restarts, `stuck` is None until the broker has been asked, which proves no recovery.
+        # `stuck` is also None if the broker has not been asked since the operator started. A run
+        # that was reported as stuck counts as recovered only once the broker has been asked.
         was_stuck = any(reason in _STUCK for reason in record.reasons)
         return subject.is_stuck_known or not was_stuck
     failed_ms = subject.scheduled_failure.at_ms if subject.scheduled_failure else 0
