@@ -60,10 +60,13 @@ def main() -> NoReturn:
 
 
 def reduce_garbage_collection(arguments: Sequence[str]) -> None:
-    """Avoid collections during imports and at exit, unless the command is a server or runs the user's application."""
+    """Speed up a short command by avoiding garbage collection during imports and at exit.
+
+    Servers and commands that run the user's application keep the default settings.
+    """
     if {"dashboard", "dev", "outbox", "try", "worker"}.isdisjoint(arguments):
         gc.set_threshold(100_000)
-        atexit.register(gc.freeze)
+        atexit.register(gc.freeze)  # The final collection skips frozen objects.
 
 
 def run(arguments: Sequence[str], environment: Environment, command: Any = None, program: str = "anvilmq") -> int:

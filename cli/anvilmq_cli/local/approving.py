@@ -34,7 +34,8 @@ class Approver:
                 if not any(stubs.may_match(pattern, step) for step in self._steps):
                     raise UsageError(flag, f"no approval matches {pattern!r}; {stubs.list_paths(self._steps)}")
         for step in self._steps:
-            # An approval that no option decides needs a prompt, so fail now if there can be none.
+            # An approval that no option decides needs a prompt, so fail now without a terminal.
+            # An option can match the step's path, or `item_path`, which also has loop indexes.
             is_decided = any(self._decision_for(path) is not None for path in (step.path, step.item_path))
             if not is_decided and not terminal.stdin.isatty():
                 remedy = f"add --approve {step.path} or --reject {step.path}"

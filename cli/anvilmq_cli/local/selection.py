@@ -17,7 +17,7 @@ def choose(bundle: Bundle, name: str | None) -> Resource:
     """Return the resource to run. Raises UsageError if there is none, or if the choice is ambiguous.
 
     Without a name, FlowRuns are preferred to schedulers, and schedulers to templates. The preferred kind must have
-    exactly one candidate.
+    exactly one candidate. A template that is nested in another is not a candidate.
     """
     runnable = [resource for kind in _KINDS for resource in bundle.of(kind)]
     if not runnable:
@@ -27,7 +27,7 @@ def choose(bundle: Bundle, name: str | None) -> Resource:
             if name.lower() in (resource.name, _full_name(resource)):
                 return resource
         raise UsageError("--name", f"the input has no resource named {name!r}; use one of {_names(runnable)}")
-    preferred_kind = runnable[0].kind
+    preferred_kind = runnable[0].kind  # `_KINDS`, and so `runnable`, is in order of preference.
     candidates = bundle.of(preferred_kind)
     if preferred_kind == FLOW_TEMPLATE:
         nested = {inner.name for outer in candidates for inner in steps.nested_templates(bundle, outer)}

@@ -23,10 +23,12 @@ if TYPE_CHECKING:
 
 @contextlib.asynccontextmanager
 async def open_node(cli: Cli, plan: Plan, admin: Admin, store_id: str | None = None) -> AsyncIterator[Node | None]:
-    """Yield a Node that runs pods in Docker or Podman, or None if no pod runs without a stub. Raises CommandExit.
+    """Yield a Node, which runs pods in Docker or Podman. Raises CommandExit.
 
-    `store_id` identifies the broker's database if that outlives the command. The runs' workspace volumes are then kept
-    too, so that a later command with the same database can use them.
+    Yield None instead if the plan has no pods, or if stubs replace all of them.
+
+    `store_id` identifies the broker's database if that outlives the command. The runs' workspace
+    volumes are then kept too, so that a later command with the same database can use them.
     """
     if not plan.needs_engine:
         yield None
@@ -45,9 +47,10 @@ async def open_node(cli: Cli, plan: Plan, admin: Admin, store_id: str | None = N
 
 @contextlib.asynccontextmanager
 async def serving(app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedHandler | None]) -> AsyncIterator[None]:
-    """Run a worker that passes the jobs in `handlers` to the runner during the block.
+    """During the block, run a worker that passes jobs to the local runner.
 
-    Jobs that are still running afterwards are returned to their queues.
+    `handlers` has the pod or HTTP handler for each queue and job name that the worker takes, or
+    None if only a stub runs that job. Jobs that outlast the block are returned to their queues.
     """
     if not handlers:
         yield

@@ -127,9 +127,11 @@ def _load_app(cli: Cli, target: str | None) -> Anvil | None:
 
 
 def _check_workers(plan: Plan, app: Anvil | None) -> None:
-    """Raise an error if a step would wait forever, because its queue is paused or nothing can run its job.
+    """Raise an error if a step would wait forever, because its queue is paused or has no worker.
 
-    Also refuse stubs that replace only some of the jobs of one Python handler.
+    A step's `target` is its queue and job name, or None if it runs no job. A worker step has no pod
+    or HTTP request, so it needs a stub or a handler in `app`. A stub replaces such a handler for
+    all of its jobs, so it is also an error to stub only some of them.
     """
     paused = {
         queue.spec.get("queueName", queue.name): queue for queue in plan.bundle.of(QUEUE) if queue.spec.get("paused")
@@ -268,16 +270,18 @@ async def _print_steps(cli: Cli, admin: Admin, job: types_pb2.Job) -> None:
 
 
 async def _stop_node(cli: Cli, node: Node, *, keeps_workspaces: bool) -> None:
-    """Stop the remaining pods. If `keeps_workspaces` is set, keep the remaining workspaces and say how to see them.
+    """Stop the remaining pods, and optionally keep the run's workspaces for inspection.
 
-    A workspace is the volume that a run's steps share. Closing the node removes any that are not in `kept_volumes`.
+    A workspace is the volume that a run's steps share. With `keeps_workspaces`, those that have not
+    expired, such as that of a failed run, are added to `kept_volumes` and printed with commands to
+    inspect and remove them. Closing the node later removes all the others.
     """
     await node.stop()
     if not keeps_workspaces:
         return
     program = "podman" if node.engine.is_podman else "docker"
-    remaining = await node.workspaces.remove_expired(cli.now_ms())
-    for name in remaining:
+    unexpired_volumes = await node.workspaces.remove_expired(cli.now_ms())
+    for name in unexpired_volumes:
         node.owner.kept_volumes.add(name)
         cli.terminal.error(f"kept the workspace in the volume {name}")
         cli.terminal.error(f"  to look at it: {program} run --rm -it -v {name}:/volume -w /volume/files busybox:1.37")

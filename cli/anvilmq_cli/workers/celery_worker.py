@@ -97,7 +97,10 @@ def run(
 
 
 def _omit_task_arguments(record: logging.LogRecord) -> bool:
-    """Celery attaches a task's arguments to its records, and the JSON format would print them."""
+    """Remove a task's arguments from a Celery log record, so that JSON logs do not print them.
+
+    Celery attaches them as `data`. This is a logging filter, and returns True to keep the record.
+    """
     if record.name.startswith("celery."):
         vars(record).pop("data", None)
     return True

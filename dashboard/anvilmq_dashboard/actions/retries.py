@@ -53,7 +53,11 @@ async def restart_job(context: Context, job_id: str) -> str:
 
 
 async def redrive_job(context: Context, job_id: str) -> str:
-    """Move a job from a dead-letter queue back to its original queue. Return the confirmation with any warnings."""
+    """Run a dead-lettered job again, and return the confirmation with any warnings.
+
+    The broker deletes the dead letter and retries the original failed job. If that job is gone,
+    the broker adds it to its queue again.
+    """
     job = await context.admin.redrive_job(job_api.RedriveJobRequest(job_id=job_id))
     return f"Sent the job back to {job.queue}.{warnings(job.later_steps, job.warnings)}"
 
@@ -79,10 +83,10 @@ async def mark_done(context: Context, flow_id: str, steps: Sequence[str], result
     request = flow_api.RetryFlowRequest(flow_id=flow_id, done_result_json=result_json)
     retry_plans.set_done(request, steps)
     response = await _send_flow_retry(context, request)
-    marked = len(set(steps)) - len(response.already_done_steps)
-    if not marked:
+    newly_done_count = len(set(steps)) - len(response.already_done_steps)
+    if not newly_done_count:
         return "This was already done, so nothing was retried."
-    subject = "The step was" if marked == 1 else f"{marked:,} steps were"
+    subject = "The step was" if newly_done_count == 1 else f"{newly_done_count:,} steps were"
     message = f"{subject} marked as done, and the flow continues."
     if response.other_failed_steps:
         names = retry_plans.list_names(response.other_failed_steps, response.other_failed_count)
@@ -94,24 +98,26 @@ async def describe_flow_retry(context: Context) -> str:
     """Say what a retry of the flow in the URL would run again, before the user confirms it."""
     flow_id = context.param("id")
     flow = await context.admin.get_flow(flow_api.GetFlowRequest(job_id=flow_id, depth=1))
-    # A flow whose root is an ordinary job is a tree of jobs, and has no steps to name.
-    if not flow.root.job.jobless:
+    # The root of a graph of steps runs no job itself. Any other flow is a tree of jobs.
+    has_steps = flow.root.job.jobless
+    if not has_steps:
         counts = flow.counts
         return f"{formats.plural(counts.failed + counts.cancelled, 'failed or cancelled job')} will run again."
     rule = "The failed steps and every step after them will run again. Other steps keep their results."
-    return rule + await _name_steps(context, flow_api.RetryFlowRequest(flow_id=flow_id))
+    return rule + await _preview_retry(context, flow_api.RetryFlowRequest(flow_id=flow_id))
 
 
 async def describe_step_retry(context: Context) -> str:
     """Say what a retry of the step in the URL would run again, before the user confirms it."""
     rule = "This step and every step after it will run again. Their results and approvals will be deleted."
-    return rule + await _name_steps(context, job_api.RetryJobRequest(job_id=context.param("id")))
+    return rule + await _preview_retry(context, job_api.RetryJobRequest(job_id=context.param("id")))
 
 
-async def _name_steps(context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest) -> str:
-    """Ask the broker what a retry would do, and return sentences that name its steps or say why it would be refused.
+async def _preview_retry(context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest) -> str:
+    """Return sentences that name the steps that a retry would run, or say why it would be refused.
 
-    The result starts with a space, so that it can be appended. It is empty if the broker is too old to preview a retry.
+    The text starts with a space, so that it can be appended to another sentence. It is empty if the
+    broker is too old to preview a retry.
     """
     if retry_plans.FEATURE not in context.info.features:
         return ""
@@ -146,8 +152,8 @@ async def plan_done(context: Context, step: types.Job) -> tuple[str, list[flow_a
     """
     if retry_plans.FEATURE not in context.info.features:
         return "", []
-    # A step can also be marked to replace a result that was lost, but the broker does so only if it gets a new one.
-    # The value does not affect the preview, so send "null".
+    # Marking a step as done can also replace a result that was lost, and for that, the broker
+    # requires a new result. Its value does not affect the preview, so always send "null".
     request = flow_api.RetryFlowRequest(flow_id=step.flow_id, done_step=step.job_id, done_result_json="null")
     # If the retry is rejected, submitting the form shows the reason.
     with suppress(errors.FailedPrecondition):

@@ -73,8 +73,9 @@ async def show_form(context: Context) -> Response:
     time_notice = ""
     if flow_id := context.param("flow"):
         flow = await context.admin.get_flow(flow_api.GetFlowRequest(job_id=flow_id, depth=1, include_source=True))
+        # `split` turns a JSON object into the JSON text of each value, by name. A run records the
+        # parameters that it was given, and, since release 0.6, the defaults that it used.
         defaults = run_parameters.split(flow.defaults_json)
-        # A run records the parameters that it was given, and, since release 0.6, the defaults that it used for the rest.
         earlier = defaults | run_parameters.split(flow.parameters_json)
         # The notice explains where the form differs from that run.
         if fields and not flow.parameters_json:
@@ -85,7 +86,7 @@ async def show_form(context: Context) -> Response:
     form = {
         field.name: field.to_text(earlier.get(field.parameter.name, field.parameter.default_json)) for field in fields
     }
-    form["run_key"] = _new_run_key()
+    form["run_key"] = _new_run_key()  # An idempotency key, so that submitting twice starts one run.
     return _render(context, fields, form | time_inputs, notice=notice, time_notice=time_notice)
 
 

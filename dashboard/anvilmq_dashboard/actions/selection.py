@@ -26,7 +26,7 @@ _PAST: Final = {
 async def perform(context: Context) -> Response:
     """Apply the action in the URL to each selected job, and report how many succeeded and the first refusal."""
     verb = context.param("verb")
-    past = context.choice("verb", _PAST)
+    past_tense = context.choice("verb", _PAST)
     job_ids = list(dict.fromkeys(value for name, value in await context.form() if name == "job"))
     if not 1 <= len(job_ids) <= _MAX_JOBS:
         raise HTTPException(400, f"Select from 1 to {_MAX_JOBS} jobs.")
@@ -43,13 +43,17 @@ async def perform(context: Context) -> Response:
         except errors.CallError as error:
             rejected.append(error.message)
     skipped = f" Skipped {plural(len(rejected), 'job')}: {rejected[0]}" if rejected else ""
-    outcome = f"{past} {plural(len(job_ids) - len(rejected), 'job')}."
+    outcome = f"{past_tense} {plural(len(job_ids) - len(rejected), 'job')}."
     distinct_warnings = "".join(dict.fromkeys(warnings))
     return context.render("done.html", message=outcome + distinct_warnings + skipped)
 
 
 async def _apply(context: Context, verb: str, job_id: str) -> str:
-    """Act on one job, and return the broker's warnings as sentences."""
+    """Act on one job, and return the broker's warnings as sentences, or "" if there are none.
+
+    Only a retry or a redrive can have warnings. They call the broker directly, because the actions
+    in `single.ACTIONS` return a whole confirmation and not the warnings alone.
+    """
     if verb == "retry":
         retried = await retries.send_job_retry(context, job_api.RetryJobRequest(job_id=job_id))
         return retries.warnings(retried.later_steps, retried.warnings)

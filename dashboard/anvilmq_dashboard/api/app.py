@@ -108,6 +108,11 @@ class _Server:
             return _translate(error).response(request.method)
 
     async def _read(self, request: Request, reservations: ExitStack) -> bytes:
+        """Read a request's body. Raises Problem if it is compressed, too large or too slow.
+
+        The bytes count against the server's budget for all open requests until `reservations` is
+        closed. If that budget runs out, the request is refused too.
+        """
         if request.headers.get("content-encoding", "identity").lower() != "identity":
             raise invalid("Content-Encoding", "compressed bodies are not supported; turn off the sender's compression")
         _check_size(int(request.headers.get("content-length", 0)))

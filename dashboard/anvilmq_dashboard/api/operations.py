@@ -95,6 +95,7 @@ async def _send_signal(admin: Admin, request: Input) -> Response:
 
 
 async def _reject_step(admin: Admin, request: Input) -> Response:
+    """Reject a step that awaits approval. The response says whether this repeats a decision."""
     job_id = request.path["id"]
     reason = request.query.get("reason", "")
     message = flow_service_pb2.DecideApprovalRequest(job_id=job_id, step=_name(request), reject_reason=reason)
@@ -107,7 +108,7 @@ async def _get_job(admin: Admin, request: Input) -> Response:
     if (wait_ms := request.duration_ms("wait")) > MAX_WAIT_MS:
         raise invalid("wait", "must be at most 60s; repeat the request to wait longer")
     message = job_service_pb2.WaitJobRequest(job_id=request.path["id"], wait_ms=wait_ms, view=types_pb2.JOB_VIEW_FULL)
-    # The server's own time limit for calls must not end a wait.
+    # Override the default RPC timeout, which could expire before the wait does.
     response = await admin.wait_job(message, timeout_s=wait_ms / 1_000 + 5)
     job = response.job
     state = proto_values.enum_name(types_pb2.JobState, job.state)

@@ -15,9 +15,11 @@ _WAITS_FOR_OTHERS: Final = (types_pb2.WAIT_REASON_STEPS, types_pb2.WAIT_REASON_C
 
 
 async def explain(admin: Admin, job_id: str) -> dict[str, str] | None:
-    """Return the response's `waiting` field, or None if the job itself is running, has finished or cannot be read.
+    """Return the reason why a job has not finished, for the response's `waiting` field.
 
-    A run waits for its steps, so this follows them inwards to the job that holds it up.
+    If the job waits for steps or children, follow the chain of the jobs that it waits for, and
+    describe and identify the last one. Return None if the job that was asked about is itself
+    running, has finished or cannot be read.
     """
     job = await _find(admin, job_id)
     if job is None:
@@ -36,7 +38,7 @@ async def explain(admin: Admin, job_id: str) -> dict[str, str] | None:
     elif job.wait.reason:
         reason = proto_values.enum_name(types_pb2.WaitReason, job.wait.reason)
         message = job_reasons.explain_wait(job, SystemClock().now_ms())
-    elif job.job_id != job_id:
+    elif job.job_id != job_id:  # The job that was asked about waits for this running one.
         reason = "running"
         message = "it is running"
     else:

@@ -52,6 +52,7 @@ async def show(context: Context) -> Response:
         request = flow_api.GetFlowRequest(job_id=root.job_id, depth=2 if is_graph else 30, max_children=1_000)
         with suppress(errors.NotFound):
             runs.append((await context.admin.get_flow(request)).root)
+    # Present the template as a run that has not started, to reuse the code that draws runs.
     steps = flow_steps.in_running_order(template_steps.unstarted(template.root))
     summaries = await run_parameters.fetch(context.admin, [run.job.job_id for run in runs])
     return context.render(

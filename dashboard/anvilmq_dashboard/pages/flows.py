@@ -60,7 +60,11 @@ async def approvals(context: Context) -> Response:
 
 
 async def show(context: Context) -> Response:
-    """Draw the part of a flow that starts at the job in the URL."""
+    """Draw the part of a flow that starts at the job in the URL.
+
+    A graph of steps or a loop has its own page. Any other flow is drawn as a tree of jobs, with the
+    jobs that failed by themselves, and not because of a child, listed as the causes of a failure.
+    """
     flow = await context.admin.get_flow(
         flow_api.GetFlowRequest(job_id=context.param("id"), depth=30, max_children=1_000, include_source=True)
     )

@@ -65,7 +65,8 @@ async def find_stuck(brokers: Brokers, namespace: str, flow_runs: Mapping[str, m
     costs one call.
 
     Args:
-        flow_runs: The FlowRuns by flow ID. Any other run belongs to its template, unless a scheduler started it.
+        flow_runs: The key of each FlowRun, by its flow ID. A flow without a FlowRun is reported
+            under the key of its template. Runs that a scheduler started are ignored.
     """
     suspects: dict[model.Key, types_pb2.Job] = {}
     for queue in await _troubled_queues(brokers, namespace):
@@ -78,10 +79,13 @@ async def find_stuck(brokers: Brokers, namespace: str, flow_runs: Mapping[str, m
                 suspects.setdefault(key, job)
     stuck = {}
     for key, job in suspects.items():
-        # An empty `pooled` means that a missing worker counts even if a WorkerPool should be starting one.
+        # `pooled` lists the queues that may lack a worker because a WorkerPool will start one. Pass
+        # none, so that a pool that fails to start a worker is reported too.
         cause = (await runs.inspect_job(brokers, namespace, job.job_id, pooled=())).blocker
-        # Every active suspect is blocked. A waiting one counts only if it has no worker, and not for any other wait.
-        if cause is not None and (cause.reason == Reason.NO_WORKER or job.state == types_pb2.JOB_STATE_ACTIVE):
+        if cause is None:
+            continue
+        is_blocked = job.state == types_pb2.JOB_STATE_ACTIVE  # No other active job is a suspect.
+        if cause.reason == Reason.NO_WORKER or is_blocked:
             stuck[key] = StuckRun(job.flow_id, cause)
     return stuck
 

@@ -122,7 +122,7 @@ def _remedy(status: int) -> str:
     """Return advice to append to the error for an HTTP status of 300 or more."""
     if status < 400:
         return "; redirects are not followed"
-    if status < 429:
+    if status < 429:  # The receiver rejected the request itself, as with 401 or 404.
         return "; check the url, authorization and format in its Secret"
     return ""  # Throttling and server errors are not the Secret's fault.
 

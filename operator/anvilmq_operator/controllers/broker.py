@@ -117,13 +117,14 @@ class _Reconciliation:
         self._connection_error = ""
         self._restore_held_at_ms = 0
         """When a restore from a backup paused the broker, or 0 if it is not paused."""
-        # Generate the tokens once, so that all passes use the same ones.
-        self._fresh = t.NewTokens(secrets.token_urlsafe(32), secrets.token_urlsafe(32))
+        # Access tokens for the broker, in case it needs new ones. They are generated here, so that
+        # every pass of the loop in `run` uses the same values.
+        self._new_tokens = t.NewTokens(secrets.token_urlsafe(32), secrets.token_urlsafe(32))
 
     async def run(self) -> None:
         """Bring the Broker's objects in line with its spec, then report the result in its status."""
         observed = None
-        upgrade = None  # The image to use and the state of its upgrade. Only the first pass decides this.
+        upgrade = None  # The image to use and the state of its upgrade, as the first pass decides.
         acted = False
         # Each pass reads the objects and changes them. The loop ends early when a pass changes nothing.
         for _ in range(MAX_PASSES):
@@ -135,12 +136,14 @@ class _Reconciliation:
                 upgrade = await self._choose_image(observed)
                 # Choosing the image may have written the Broker's status.
                 observed = msgspec.structs.replace(observed, broker=self._resource)
-            # Change nothing during the backup that precedes a new image, because a restart would end it, and an edit
-            # may need that image. The exception is a pod that must first be given the backup's location.
+            # A backup precedes a change of image. Change nothing while it runs, because a restart
+            # would end it. If the pod lacks the backup's location, go on, so that it gets that.
             if upgrade.is_backing_up and image_changes.has_backup_location(observed, self._broker.spec):
                 break
-            # Before the first change, have the running broker check `spec.backup`, so that a new pod can start with it.
-            if not acted and await self._rejects_backup_settings(observed):
+            # A new pod could not start with an invalid `spec.backup`, so change nothing if the
+            # running broker rejects it. Only the first pass asks.
+            is_first_pass = not acted
+            if is_first_pass and await self._rejects_backup_settings(observed):
                 if upgrade.is_backing_up:
                     self._ctx.upgrades.backups.fail(self._namespace, "the previous image rejects spec.backup")
                 break
@@ -152,16 +155,23 @@ class _Reconciliation:
         await self._report(observed, upgrade, acted=acted)
 
     async def _report(self, observed: plan.Observed, upgrade: Step, *, acted: bool) -> None:
-        """Find out how the broker is doing, and write its status. `acted` is whether the last pass changed objects."""
+        """Find out how the broker is doing, and write its status.
+
+        The checks record any problem in `self._stalled`. If Kubernetes has refused to create the
+        pod, this also makes it try again. `acted` is whether `run` ended while it was still
+        changing objects.
+        """
         self._ctx.upgrades.note_image(self._namespace, image_changes.current_image(observed))
         self._detect_stall(observed)
         await self._retry_pod_creation(observed)
+        # The version is empty if no pod is ready, or if the broker does not respond.
         version = await self._fetch_version() if observed.serves else ""
         self._check_dashboard_options(version)
         wait_message = self._replace_stall_with_upgrade_wait()
         if not wait_message and upgrade.is_backing_up:
             wait_message = upgrade.condition.message
         storage = await self._fetch_storage() if version and self._broker.spec.backup is not None else None
+        # Only a Broker on PostgreSQL has a Deployment, whose replicas each report their state.
         reports = await replicas.reports(observed.replicas) if observed.deployment else ()
         outcome = Outcome(
             version,
@@ -179,18 +189,20 @@ class _Reconciliation:
         await self._finish(observed, broker_status.status(observed, self._broker, outcome, now), outcome)
 
     async def _choose_image(self, observed: plan.Observed) -> Step:
-        """Advance the Broker's upgrade, and put the image that it should have now into `self._broker`.
+        """Advance the Broker's upgrade, and put the image to use now into `self._broker`.
 
-        Brokers take turns to get a new default image. A turn succeeds when the restarted broker responds, so this
-        polls the Broker during its turn, and during the backup that precedes a change of image.
+        Brokers get a new default image a few at a time, and one Broker's upgrade is its "turn". A
+        turn succeeds when the restarted broker responds. No watch reports that, or the end of the
+        backup that precedes a change of image, so the Broker is requeued until they happen.
         """
         ctx = self._ctx
-        is_running = False
+        new_broker_responds = False
         if ctx.upgrades.awaits_result(self._namespace) and observed.is_rolled_out:
-            is_running = bool(await self._fetch_version())
-            # That call also fetched the new version's features. Cache them for the resources that wait for the upgrade.
+            new_broker_responds = bool(await self._fetch_version())
+            # `_fetch_version` also recorded the features that the new broker supports. Refresh the
+            # cached Broker, through which the resources that wait for those features see them.
             ctx.remember(self._resource)
-        step = ctx.upgrades.advance(observed, self._broker.spec, is_running=is_running)
+        step = ctx.upgrades.advance(observed, self._broker.spec, is_running=new_broker_responds)
         self._broker = _effective(ctx, msgspec.structs.replace(self._broker.spec, image=step.image))
         if step.is_backing_up or ctx.upgrades.is_in_turn(self._namespace):
             ctx.queue.add(self._resource.key, ctx.settings.poll_seconds)
@@ -198,7 +210,11 @@ class _Reconciliation:
         return step
 
     async def _save_upgrade(self, step: Step) -> None:
-        """Write the upgrade's progress to the status before acting on it, so that it survives an operator restart."""
+        """Save the upgrade's progress in the status, and post its Events.
+
+        The progress is kept in memory, and `with_records` copies it into a status. It is saved
+        before it is acted on, so that it survives a restart of the operator.
+        """
         ctx = self._ctx
         before = self._resource
         is_already_saved = ctx.upgrades.with_records(before, dict(before.status)) == before.status
@@ -211,13 +227,15 @@ class _Reconciliation:
         self._resource = msgspec.structs.replace(before, status=status)
         # An outdated CRD drops the status fields that it does not declare. The progress would then look new at each
         # reconciliation, and its Events would be repeated.
-        if not ctx.statuses.undeclared(model.BROKER):
+        is_crd_outdated = bool(ctx.statuses.undeclared(model.BROKER))
+        if not is_crd_outdated:
             await broker_events.post_upgrade(ctx.events, before, status, has_backups=bool(self._broker.spec.backup))
 
     def _replace_stall_with_upgrade_wait(self) -> str:
-        """Clear a BrokerTooOld stall if an automatic upgrade is coming, and return a message that says so.
+        """Report a wait instead of an error if the broker is too old but will soon be upgraded.
 
-        Otherwise, return "". In both cases, record whether the broker is too old, which gives its upgrade priority.
+        In that case, clear `self._stalled` and return the message for the status. Otherwise, return
+        "". Always tell the upgrade scheduler whether the broker is too old, as those go first.
         """
         is_too_old = self._stalled is not None and self._stalled.reason is Reason.BROKER_TOO_OLD
         self._ctx.upgrades.set_too_old(self._namespace, is_too_old=is_too_old)
@@ -336,7 +354,7 @@ class _Reconciliation:
         admin = observed.objects.get(("Secret", n.ADMIN))
         binding = observed.objects.get(("Secret", n.BINDING))
         rotation = self._resource.annotations.get(model.ROTATE, "")
-        tokens = t.decide(admin, binding, rotation, self._fresh)
+        tokens = t.decide(admin, binding, rotation, self._new_tokens)
         tokens = msgspec.structs.replace(tokens, configured=bool(self._resource.spec))
         if (
             tokens.is_rotating
@@ -402,7 +420,11 @@ class _Reconciliation:
             return None
 
     async def _report_blocked(self, blocker: plan.Blocked) -> None:
-        """Report an existing object that is in the way. Stall if it is someone else's, or else wait for its deletion."""
+        """Report that an existing object keeps the operator from creating one of the Broker's.
+
+        If the object is someone else's, the Broker is marked as stalled. Otherwise, the object is
+        being deleted, so check again soon. Either way, other Brokers may be upgraded first.
+        """
         now = self._ctx.clock.wall_ms()
         self._ctx.upgrades.set_blocked(self._namespace)
         if blocker.conflict:
@@ -415,12 +437,13 @@ class _Reconciliation:
             await _write(self._ctx, self._resource, broker_status.provisioning(self._resource, blocker.message, now))
 
     async def _finish(self, observed: plan.Observed, status: dict[str, Any], outcome: Outcome) -> None:
-        """Write the status, post Events, and schedule another reconciliation if the Broker has not converged."""
+        """Write the status, post Events, and requeue the Broker if it has not converged."""
         await _write(self._ctx, self._resource, status)
         await broker_events.post_changes(self._ctx.events, self._resource, status)
         upgrade_reason = conditions.reason_of(status, Condition.UP_TO_DATE)
         if self._previous_upgrade_reason and upgrade_reason != self._previous_upgrade_reason:
-            # A rolling upgrade leaves the Broker ready, so nothing else would recheck the resources that wait for it.
+            # Recheck the namespace's resources, which may be waiting for the upgrade. A change of
+            # readiness normally triggers that, but the Broker stays ready during a rolling upgrade.
             self._ctx.queue.add(model.Key(RESYNC, self._namespace, ""))
         if conditions.reason_of(status, Condition.READY) == Reason.MIGRATING:
             self._ctx.queue.add(self._resource.key, MIGRATION_POLL_S)
@@ -441,7 +464,7 @@ class _Reconciliation:
         awaits_new_token = outcome.rotating
         is_paused_by_restore = outcome.restore_held_at_ms != 0
         is_in_progress = is_starting or is_changing or awaits_new_token or is_paused_by_restore
-        # A leader hands over some time after its pod is deleted, without any change to the Deployment.
+        # A terminating replica may be the leader, and no watch reports the election of the next.
         if is_in_progress or any(map(pods.is_deleting, observed.replicas)):
             self._ctx.queue.add(self._resource.key, self._ctx.settings.poll_seconds)
 

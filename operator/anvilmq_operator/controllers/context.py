@@ -87,27 +87,31 @@ class Context:
             self.run_line.observe(resource)  # This keeps the runs that compete for a concurrency slot in order.
         elif key.kind == model.BROKER:
             self.upgrades.observe(resource)
-        before = self.registry.brokers.get(key.namespace)
+        previous_broker = self.registry.brokers.get(key.namespace)
         affects_dependents = self.registry.remember(resource)  # True only for a FlowTemplate or Broker that changed.
         if not affects_dependents:
             return
         if key.kind == model.FLOW_TEMPLATE:
             self.queue_dependents(key)
-            return
-        # The resource is a Broker.
-        after = self.registry.brokers[key.namespace]
-        # Templates and schedulers show a warning while the broker is too old to count their failed runs for notices.
+        else:
+            self._queue_broker_dependents(key.namespace, previous_broker)
+
+    def _queue_broker_dependents(self, namespace: str, before: BrokerView | None) -> None:
+        """Queue the resources affected by the change from `before` to the cached Broker."""
+        after = self.registry.brokers[namespace]
+        # Templates and schedulers show a warning while the broker is too old to count their failed
+        # runs for notices. Queue them when that warning must be added or removed.
         for kind in _NOTICE_FEATURES:
             had_warning = before is not None and self.misses_failed_runs(kind, before)
             needs_warning = self.misses_failed_runs(kind, after)
             if needs_warning != had_warning:
-                for entry in self.registry.of(key.namespace, kind):
+                for entry in self.registry.of(namespace, kind):
                     self.queue.add(entry.key)
         previous_state = before.state if before else BrokerState.MISSING
         if after.state is not previous_state:
             # Recheck the namespace's other resources. They are sent to the broker if it became ready, and are otherwise
             # marked as waiting.
-            self.queue.add(model.Key(RESYNC, key.namespace, ""))
+            self.queue.add(model.Key(RESYNC, namespace, ""))
 
     def misses_failed_runs(self, kind: str, broker: BrokerView) -> bool:
         """Return whether notices will miss failed runs of this kind, because the broker is too old to count them.
@@ -117,11 +121,16 @@ class Context:
         return self.notices.is_enabled and broker.lacks(_NOTICE_FEATURES[kind]) and not broker.awaits_upgrade
 
     def queue_dependents(self, template: model.Key) -> None:
-        """Queue a changed template's schedulers and unstarted FlowRuns, and the templates that nest it."""
+        """Queue the resources that depend on a changed template.
+
+        These are its schedulers and unstarted FlowRuns, the templates that nest it, and the
+        unstarted FlowRuns of those outer templates.
+        """
         users = self.registry.dependents_of(template.namespace, template.name)
         outer_templates = self.registry.outer_templates(template.namespace, template.name)
         for key in (*users, *outer_templates):
-            self.registry.sent.discard(key)  # Send it again, so that the broker checks it against the new template.
+            # Forget that the broker has checked the resource, so that it is sent for a new check.
+            self.registry.sent.discard(key)
             self.queue.add(key)
         for outer in outer_templates:
             for key in self.registry.dependents_of(outer.namespace, outer.name):

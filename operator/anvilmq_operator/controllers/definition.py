@@ -88,7 +88,10 @@ async def remove(ctx: Context, key: model.Key) -> None:
 
 
 async def delete_or_release(ctx: Context, key: model.Key, name: str, owner: types_pb2.Owner) -> None:
-    """Delete the definition if it exists, or only clear its owner if the policy is Retain. Raises AnvilError."""
+    """Delete the definition from the broker, if it exists. Raises AnvilError.
+
+    If the deletion policy is Retain, keep the definition and only clear its owner.
+    """
     namespace = key.namespace
     if owner.retain:
         release = system_service_pb2.ReleaseDefinitionRequest(type=definitions.TYPES[key.kind], name=name, owner=owner)
@@ -100,10 +103,10 @@ async def delete_or_release(ctx: Context, key: model.Key, name: str, owner: type
 
 
 async def _send(kind: Kind) -> dict[str, Any] | None:
-    """Send the definition to the broker, and return the new status, or None to leave the status unchanged.
+    """Send the definition to the broker. Return the new status, or None to keep the old one.
 
-    `registry.sent` holds the definitions that the broker has checked against the current templates. This one joins it
-    unless the call raises or returns None, so that an attempt without an outcome is repeated.
+    A definition in `registry.sent` is not sent again merely to check it against the templates that
+    it uses. Its key is added there, but is removed again if this attempt produces no status.
     """
     key = kind.resource.key
     sent = kind.ctx.registry.sent
@@ -132,7 +135,7 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
             return _rejected(kind, invalid)
         if denial:  # An admission policy refused a dry run of a pod. The policy can change, so only warn.
             await ctx.events.post(resource, Reason.REQUEST_DENIED, denial, warning=True)
-        if resource.adopts:
+        if resource.adopts:  # An annotation lets it take over an unowned definition.
             await _release_from_other_namespace(ctx, resource)
         stored, outcome = await kind.upsert()
     except KubeError as error:
@@ -199,7 +202,7 @@ def _rejected(kind: Kind, verdict: Verdict) -> dict[str, Any] | None:
         return plan.failed(resource, verdict, now)
     # The failure is temporary, as when the broker is down.
     if verdict.reason in kind.resync_reasons:
-        # Schedule one retry for the whole namespace instead of one per waiting resource.
+        # Many resources can be waiting for the same cause, so retry them all with one resync.
         ctx.retry_resync(resource.key.namespace)
     # A nested template that does not exist is not an outage, so report it even if the definition was applied before.
     if verdict.reason is Reason.TEMPLATE_NOT_READY and ctx.registry.lacks_inner_template(resource.key):

@@ -113,7 +113,9 @@ class FlowPoller:
                 summaries = await runs.summaries(self._ctx.brokers, namespace, [entry.flow_id for entry in batch])
                 batch = [entry for entry in batch if self._is_active(entry, summaries.get(entry.flow_id), now)]
                 for entry in batch:
-                    await self._fetch_steps(entry, summaries.get(entry.flow_id), now, in_turn=entry.key in inspected)
+                    await self._fetch_steps(
+                        entry, summaries.get(entry.flow_id), now, is_selected=entry.key in inspected
+                    )
                 blockers = {
                     entry.key: await self._blocker(entry, summaries.get(entry.flow_id), now)
                     for entry in batch
@@ -144,12 +146,13 @@ class FlowPoller:
         return False
 
     async def _fetch_steps(
-        self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float, *, in_turn: bool
+        self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float, *, is_selected: bool
     ) -> None:
-        """Refresh the cached steps of a flow, unless they are recent and its job counts have not changed.
+        """Refresh a flow's cached steps if they are old or its job counts have changed.
 
-        Only a graph has steps, so a plain tree of jobs is skipped. One poll inspects a limited number of flows, and
-        `in_turn` says whether this is one of them. A finished flow is fetched regardless.
+        Only a graph has steps, so a plain tree of jobs is skipped. To limit the load on the broker,
+        each poll selects only some unfinished flows, and `is_selected` is whether this is one of
+        them. A finished flow does not have to be selected.
         """
         if summary is None or not summary.is_graph:
             return
@@ -157,7 +160,7 @@ class FlowPoller:
         is_current = known and known.counts == summary.counts and now - known.fetched_ms < SLOW_POLL_INTERVAL_MS
         if is_current:
             return
-        if not in_turn and not run.is_terminal(summary.state):
+        if not is_selected and not run.is_terminal(summary.state):
             return
         request = flow_service_pb2.GetFlowRequest(job_id=entry.flow_id, depth=2, max_children=steps.MAX_STEPS)
         try:
@@ -166,7 +169,7 @@ class FlowPoller:
         except errors.NotFound:
             return
         latest = steps.statuses(flow.root)
-        # The steps count as reported if they were already passed on for the FlowRun's status, and have not changed.
+        # `is_reported` means that these steps need no new update of the FlowRun's status.
         is_reported = bool(known and known.is_reported and known.steps == latest)
         slot_wait_message = steps.awaited_slot(flow.root, partial(self._name_of_run, entry.key.namespace))
         self._graphs[entry.key] = _Graph(flow.counts, now, latest, warnings, slot_wait_message, is_reported)

@@ -1,6 +1,8 @@
 """Keeps the pod and HTTP handlers of a namespace's JobSchedulers and FlowTemplates in one WorkerPool.
 
 The pool is the record of each resource's last valid handlers, so an invalid edit leaves the previous ones running.
+The runner is the worker that serves the pool. A placeholder is a renamed copy of a removed handler.
+It never runs, and stays in the pool only until the work that the removal left behind is finished.
 """
 
 from __future__ import annotations
@@ -81,9 +83,10 @@ class ManagedPools:
         Returns:
             `(verdict, "")` if a handler is invalid, `(None, message)` if an admission policy refused a pod, and
             `(None, "")` otherwise. A refusal does not make the handler invalid, because the policy can change.
+            Unless a handler is invalid, the outcome is also cached in `registry.dry_runs`.
         """
         denial = ""  # The cluster refused a pod as the user wrote it.
-        warning = ""  # It refused a pod with made-up values for its references, so real pods may still be accepted.
+        warning = ""  # It refused a pod with sample values for `$(...)`, so real pods may pass.
         if handlers and not self._settings.runs_handlers:
             return Verdict(Reason.HANDLERS_DISABLED, _DISABLED), ""
         for handler in (model.parse(item, Handler) for item in handlers):
@@ -98,7 +101,8 @@ class ManagedPools:
                     continue
                 sample = attempt.sample_pod(Pool(key.namespace, MANAGED_POOL, uid=""), handler)
                 if (volume := handler.workspace) is not None:
-                    # A workspace without a size comes from a template that nests this one, and so may be shared.
+                    # Mount the volume that a run's steps share, as a real pod would. One without a
+                    # size is inherited from an outer template, which may let pods use it together.
                     is_shared = volume.access_mode == workspace.SHARED or not volume.size
                     workspace.mount(sample, "sample", volume.mount_path, is_shared=is_shared)
                 await self._kube.create("Pod", sample, dry_run=True)
@@ -107,7 +111,7 @@ class ManagedPools:
             except KubeError as error:
                 message = f"{field}: {pods.without_subject(error.message)}"
                 if error.is_over_quota:
-                    continue  # The resource's own running pod can be what fills the quota.
+                    continue  # Not a fault: the resource's own running pod may fill the quota.
                 if error.is_denied and attempt.has_sample_values(handler):
                     warning = pods.sample_warning(field, error.message)
                 elif error.is_denied:
@@ -187,11 +191,14 @@ class ManagedPools:
         return await self._write(namespace, changes, existing)
 
     async def _repeat_dry_runs(self, namespace: str, handlers: list[Manifest]) -> None:
-        """Repeat the dry run of each applied resource's pods if the cluster denied the last one, or if that is old."""
+        """Check again that the cluster would accept the pods of each applied resource.
+
+        A resource is checked if its last dry run was denied, or is older than DRY_RUN_EVERY_MS.
+        """
         by_uid = defaultdict(list)
         for item in handlers:
-            can_run = PLACEHOLDER not in item["name"]  # A placeholder handler only keeps its queue in the pool.
-            if can_run:
+            is_placeholder = PLACEHOLDER in item["name"]
+            if not is_placeholder:
                 by_uid[item["owner"]["uid"]].append(item)
         for entry in self._registry.of(namespace, *OWNER_KINDS):
             dry_run = self._registry.dry_run(entry.key)
@@ -211,13 +218,15 @@ class ManagedPools:
             PoolTaken: There are handlers to write, but a user's pool has the managed pool's name.
         """
         live = await self._kube.find(model.WORKER_POOL, namespace, MANAGED_POOL)
-        if live is not None and live["metadata"].get("labels", {}).get(n.MANAGED_BY) != n.MANAGER:
+        belongs_to_user = live is not None and live["metadata"].get("labels", {}).get(n.MANAGED_BY) != n.MANAGER
+        if belongs_to_user:
             if any(changes.values()):
                 raise PoolTaken(f"WorkerPool {MANAGED_POOL} does not belong to the operator; rename it")
             return []
         before = _owned_handlers(live)
         # A template can pin each run to the handlers that it started with, which the runner reads from a
-        # ControllerRevision. The flag stays on, because such runs can outlive a change of the template's policy.
+        # ControllerRevision. Once set, `readsRevisions` stays on, because pinned runs can still be
+        # active after their template has stopped pinning new ones.
         reads_revisions = bool(live and live["spec"].get("readsRevisions")) or any(
             entry.pins_runs for entry in self._registry.of(namespace, model.FLOW_TEMPLATE)
         )
@@ -234,9 +243,10 @@ class ManagedPools:
         manifest = self._render(namespace, handlers)
         if reads_revisions:
             manifest["spec"]["readsRevisions"] = True
-        # Record which resources have their current handlers in the pool, so that `sync` can skip a rebuild. A rebuild,
-        # which passes `existing`, has every applied resource in `changes` and so starts the record afresh.
-        already_current = self._matched(namespace, live) if existing is None else set()
+        # `_written` records the resources whose handlers are current in the pool, so that `sync`
+        # can skip a rebuild. A rebuild has all of them in `changes`, so it discards the old record.
+        is_rebuild = existing is not None
+        already_current: set[tuple[str, str]] = set() if is_rebuild else self._matched(namespace, live)
         if live is None or handlers != before or drift.differs(manifest, live):
             live = await self._kube.apply(manifest)
             self._registry.remember(model.resource(model.WORKER_POOL, live))
@@ -252,12 +262,13 @@ class ManagedPools:
         *,
         has_kube_access: bool,
     ) -> list[Manifest]:
-        """Return the pool's handlers with those of each resource in `changes` replaced.
+        """Return the handlers in `before`, with those of each resource in `changes` replaced.
 
         Args:
-            existing: If it is given, any other handler stays only if its owner's UID or its own name is in this set.
-                The name matters for a resource that was restored from a backup, and so has a new UID.
-            has_kube_access: Whether the runner can call Kubernetes, and so read a template's earlier revisions.
+            existing: The UIDs and handler names of the resources that still exist. A handler that
+                matches neither is dropped. The name keeps the handlers of a resource that was
+                restored from a backup with a new UID. If this is None, nothing is dropped.
+            has_kube_access: Whether the runner can read a template's earlier revisions.
         """
         handlers = []
         for item in before:
@@ -269,35 +280,38 @@ class ManagedPools:
         for (kind, name), current in changes.items():
             handlers += current
             if has_kube_access and kind == model.FLOW_TEMPLATE:
-                # Active runs may still use removed handlers. Placeholders, which never run, keep the runner's access.
+                # Active runs may still use removed handlers, which the runner reads from revisions.
+                # Placeholders keep the permissions and Secrets that it has for those handlers.
                 handlers += await self._placeholders(namespace, name, before, current)
         return handlers
 
     async def _cancel_removed(
         self, namespace: str, before: list[Manifest], handlers: list[Manifest], *, has_kube_access: bool
     ) -> list[Manifest]:
-        """Cancel the jobs of the handlers that are in `before` but not in `handlers`.
+        """Stop the work of the handlers that are in `before` but not in `handlers`.
 
-        Return a placeholder for each queue whose cancellation is unfinished. That is a renamed handler that never runs.
-        Its presence in the pool makes the next sync try again, even after a restart of the operator.
+        Returns:
+            A placeholder for each queue whose clean-up is unfinished. The caller writes these to
+            the pool, so that the next sync finds them and tries again, even after a restart.
         """
-        names = {item["name"] for item in handlers}
+        kept_names = {item["name"] for item in handlers}
         # Each handler has exactly one queue, which it shares only with the other handlers of its resource.
-        queues = {item["queues"][0] for item in handlers}
-        removed = [item for item in before if item["name"] not in names]
+        kept_queues = {item["queues"][0] for item in handlers}
+        removed = [item for item in before if item["name"] not in kept_names]
         placeholders = []
         # A queue that has lost all of its handlers is cleaned up once, using any one of them.
-        abandoned_queues = {item["queues"][0]: item for item in removed if item["queues"][0] not in queues}
+        abandoned_queues = {item["queues"][0]: item for item in removed if item["queues"][0] not in kept_queues}
         for item in abandoned_queues.values():
             is_done = await self._removed_handlers.clean_up(namespace, item)
             if not is_done:
                 owner = item["owner"]
                 placeholders.append(item | {"name": f"{owner['name']}{PLACEHOLDER}removed-{owner['kind'].lower()}"})
-        # The other removed handlers are single steps of a template. A runner that can call Kubernetes runs their jobs
-        # from an earlier revision of the template, or fails them. Any other runner cannot, so cancel them here.
+        # A removed handler whose queue remains was one step of a template. With Kubernetes access,
+        # the runner looks for that step in the template's earlier revisions, and runs or fails its
+        # jobs. Without that access, the operator must fail the runs that need the step.
         if not has_kube_access:
             for item in removed:
-                if item["queues"][0] in queues:
+                if item["queues"][0] in kept_queues:
                     await self._removed_handlers.cancel_step_jobs(namespace, item)
         return placeholders
 
@@ -310,14 +324,19 @@ class ManagedPools:
         Secret. One copy is kept for each kind of access that the `current` handlers do not need. The copies never run.
         """
         queue, _ = inline.step_target(template, step="")  # All of a template's steps share this queue.
-        covered = set(map(_needs, current))
+        current_needs = set(map(_needs, current))
         previous = [item for item in before if item["queues"] == [queue]]
-        old = {_needs(item): item for item in previous if _needs(item) not in covered}
-        # No copy is needed if the template has no active runs. If the broker cannot say, assume that it has some.
+        old_by_need = {_needs(item): item for item in previous if _needs(item) not in current_needs}
+        if not old_by_need:
+            return []
+        # If the broker cannot say whether the template has active runs, assume that it has some.
         with contextlib.suppress(errors.AnvilError):
-            if old and not (await self._brokers.template(namespace, template)).HasField("runs"):
+            has_active_runs = (await self._brokers.template(namespace, template)).HasField("runs")
+            if not has_active_runs:
                 return []
-        return [item | {"name": f"{template}{PLACEHOLDER}{parts.fingerprint(needs)}"} for needs, item in old.items()]
+        return [
+            item | {"name": f"{template}{PLACEHOLDER}{parts.fingerprint(need)}"} for need, item in old_by_need.items()
+        ]
 
     def _render(self, namespace: str, handlers: list[Manifest]) -> Manifest:
         labels = self._settings.broker_defaults.common_labels | {n.MANAGED_BY: n.MANAGER}

@@ -47,33 +47,40 @@ class SchedulerKind(Kind):
         return await triggers.start_requested_run(self.ctx, self.resource, await self._with_runs(status, stored))
 
     async def _with_runs(self, status: dict[str, Any] | None, stored: plan.Stored | None) -> dict[str, Any] | None:
-        """Add what is known about the scheduler's runs to its new status.
+        """Return the scheduler's status with details of its schedule and runs.
 
-        Both as `status` and as the result, None means that the status is unchanged. `stored` is the broker's copy, if
-        a resync has just fetched it.
+        `status` is None if this reconciliation has not changed it so far, and a result of None
+        means that there is nothing to write. `stored` is the broker's copy of the scheduler, if a
+        resync has just fetched it.
         """
         resource = self.resource
         now = self.ctx.clock.wall_ms()
         if self.broker.state is not view.BrokerState.READY:
+            if not plan.is_applied(resource):
+                return status
             # The broker cannot report on the runs, so show the outage and any overdue run instead.
-            if plan.is_applied(resource):
-                return plan.during_outage(resource, self.broker, status or dict(resource.status), now)
-        elif status is not None:
-            # Add the schedule's description and warnings, or after a rejected edit, report on the previous version.
+            return plan.during_outage(resource, self.broker, status or dict(resource.status), now)
+        if status is not None:
+            # The spec was just accepted or rejected. Describe its schedule if it was accepted, and
+            # otherwise report on the previous version, which the broker keeps running.
             return await _describe_or_fall_back(self.ctx, resource, self.broker, status)
-        elif stored is not None and stored.uid == resource.uid and self._entry and self._entry.is_stalled:
-            # The latest edit was rejected, but the broker still has a copy, whose runs must be reported.
+        if stored is None or stored.uid != resource.uid:
+            return None
+        was_edit_rejected = self._entry and self._entry.is_stalled
+        if was_edit_rejected:
+            # The broker still runs the previous version, so keep reporting those runs.
             return plan.with_runs(resource, dict(resource.status), stored, now)
-        return status
+        return None
 
 
 async def _describe_or_fall_back(
     ctx: Context, resource: model.Resource, broker: view.BrokerView, status: dict[str, Any]
 ) -> dict[str, Any]:
-    """Finish the reconciliation of a scheduler whose spec was sent to the broker, and return its status.
+    """Return the final status of a scheduler whose spec was just accepted or rejected.
 
-    An accepted spec gets its description and warnings. After a rejected edit, the broker keeps running the previous
-    version, so `spec.suspend` is written to that version. Nothing is done if the broker has none, or is unreachable.
+    If it was accepted, add the schedule's description and warnings. If an edit was rejected, the
+    broker keeps running the previous version. Apply the new `spec.suspend` to that version, so that
+    the user can still pause it, and report its runs. That needs a broker that can be reached.
     """
     if conditions.is_true(status, Condition.READY):
         return await _describe(ctx, resource, broker, status)
@@ -93,12 +100,14 @@ async def _describe(
         own_warnings.append(warning)
     if ctx.misses_failed_runs(model.JOB_SCHEDULER, broker):
         own_warnings.append(_NO_NOTICES)
-    # Warnings are always refreshed, because one about a daylight saving change expires without any edit.
+    # Ask the broker again whenever there are warnings, because one can expire without an edit, as
+    # a warning about a daylight saving change does.
     has_warnings = "warnings" in status or bool(own_warnings)
     is_current = plan.is_applied(resource) and "description" in status and not has_warnings
-    # There is also no point in asking the broker if the CRD is outdated and would drop the description.
-    if is_current or "description" in ctx.statuses.undeclared(resource.key.kind):
+    if is_current:
         return status
+    if "description" in ctx.statuses.undeclared(resource.key.kind):
+        return status  # The installed CRD is outdated, and would drop the field.
     schedule = definitions.scheduler_request(resource, ctx.settings.manager).scheduler.spec.schedule
     cleared = {name: value for name, value in status.items() if name not in ("description", "warnings")}
     try:

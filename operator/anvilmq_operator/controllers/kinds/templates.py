@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any, Final
 
 from anvilmq import errors
@@ -50,21 +51,16 @@ class TemplateKind(Kind):
         )
         owner = response.template.owner
         runs = response.template.runs
-        try:
-            # After a cluster restore, the template has a new UID, and must take over the revisions of its old one.
-            await revisions.adopt(ctx, resource, runs.outdated_spec_hashes)
-        except KubeError as error:
-            # Being denied access to revisions is harmless, unless some runs still need an older one.
-            if runs.outdated_spec_hashes or not error.is_denied:
-                raise
+        await self._adopt_restored_revisions(runs.outdated_spec_hashes)
         spec_warnings = [*map(self.with_manifest_fields, response.template.warnings), *self._pitfalls()]
         is_edit = "appliedHash" in resource.status and resource.status["appliedHash"] != owner.spec_hash
-        version_warnings = await self._check_version(owner.spec_hash, is_edit=is_edit)
+        reused_version_warnings = await self._check_version(owner.spec_hash, is_edit=is_edit)
         dry_run = ctx.registry.dry_run(resource.key)
         pod_warnings = [message for message in (dry_run.denial, dry_run.warning) if message]
-        warnings = [*pod_warnings, *version_warnings, *spec_warnings]
+        warnings = [*pod_warnings, *reused_version_warnings, *spec_warnings]
         warnings = [warning[: conditions.MAX_MESSAGE] for warning in warnings[:MAX_WARNINGS]]
-        # A broker without this feature does not look for warnings. None keeps the status from claiming that it did.
+        # A broker without this feature does not check templates for warnings. Report None for
+        # "not checked" then, because an empty list would mean that the template passed the check.
         is_unchecked = self.broker.lacks("graph_composition") and not warnings
         stored = Stored(
             owner.uid,
@@ -79,6 +75,15 @@ class TemplateKind(Kind):
             message = job_reasons.edit_reaches_runs(runs.unpinned)
             await ctx.events.post(resource, "ActiveRunsAffected", message, warning=True)
         return stored, response.outcome
+
+    async def _adopt_restored_revisions(self, needed_spec_hashes: Collection[str]) -> None:
+        """Take over the revisions that the template had under its UID before a cluster restore."""
+        try:
+            await revisions.adopt(self.ctx, self.resource, needed_spec_hashes)
+        except KubeError as error:
+            # Being denied access to revisions is harmless, unless runs still need an older one.
+            if needed_spec_hashes or not error.is_denied:
+                raise
 
     async def _check_version(self, spec_hash: str, *, is_edit: bool) -> list[str]:
         """Warn about an edit that no FlowRun will run, because one has already run the template's version."""
@@ -108,9 +113,11 @@ class TemplateKind(Kind):
         await ctx.brokers.call(namespace, "DeleteFlowTemplate", lambda admin: admin.delete_flow_template(request))
 
     async def complete_status(self, status: dict[str, Any] | None, stored: Stored | None) -> dict[str, Any] | None:
-        """Add the current warnings and the last run to the status, and delete the revisions that no run needs.
+        """Add warnings and run details to the status, and delete the revisions that no run needs.
 
-        If `status` is None, start from the resource's existing status.
+        A revision is a ControllerRevision with the handlers of one version of the template.
+        `status` is None if it has not changed so far, and `stored` is the broker's copy, if known.
+        The status of a paused or terminating template is returned as it is.
         """
         resource = self.resource
         # `kubectl delete --cascade=orphan` would leave the template's revisions behind, although nothing can use them.
@@ -120,10 +127,10 @@ class TemplateKind(Kind):
         status = self._with_current_warnings(status or dict(resource.status))
         if stored is not None and stored.last_run:
             status["lastRun"] = stored.last_run
+        # The sweep deletes unused revisions, and refreshes these two counts in the status.
         has_run_counts = {"outdatedRuns", "uncountedRuns"} & {*status, *resource.status}
-        # The sweep deletes unused revisions, which exist only if the namespace had a managed WorkerPool for handlers.
-        # It also refreshes the status's counts of runs.
-        if self._had_pool or has_run_counts:
+        may_have_revisions = self._had_pool  # Handlers need the namespace's managed WorkerPool.
+        if may_have_revisions or has_run_counts:
             return await revisions.sweep(self.ctx, resource, status)
         return status
 
@@ -145,8 +152,9 @@ class TemplateKind(Kind):
         if definition.is_applied(self.resource):
             # Check the spec for likely mistakes again, in case an older operator with fewer checks applied it.
             others = list(dict.fromkeys([*others, *self._pitfalls()]))
-        if not (current or others or "warnings" in status):
-            return status
+        has_warnings = bool(current or others)
+        if not has_warnings and "warnings" not in status:
+            return status  # Adding an empty list would claim that the broker has checked the spec.
         return status | {"warnings": [*current, *others][:MAX_WARNINGS]}
 
     def _pitfalls(self) -> list[str]:
