@@ -181,13 +181,15 @@ class Env:
         self._concurrency = concurrency
         self._should_run_app = work and len(self.app.registry) > 0
         self._seed = seed
-        self._runs: Counter[str] = Counter()  # The attempts per handler that ended at the time `_last_run_ms`.
+        # Counts each handler's attempts since the clock last moved, to detect an endless job loop.
+        self._runs: Counter[str] = Counter()
         self._last_run_ms = 0
         self._crash_tasks: set[asyncio.Task[None]] = set()
         self._attempt_ended = asyncio.Event()
         self._idle_check_lock = asyncio.Lock()
         self._worker: Worker | None = None
-        # SyncEnv replaces these two, to delay sync handlers and run them on the test's thread. This gate delays nothing.
+        # The gate pauses the queues of the sync handlers that it is given, which is none here.
+        # SyncEnv replaces it, and also `_create_io`, to run those handlers on the test's thread.
         self._gate = ClaimGate(())
         self._create_io: Callable[[Clock], EnvIo] = EnvIo
 
@@ -197,6 +199,7 @@ class Env:
     def __exit__(self, *exc_info: object) -> None: ...
 
     async def __aenter__(self) -> Self:
+        """Start the broker, connect the app to it, apply any manifests, and start the workers."""
         from anvilmq_broker.app import inproc
 
         self._loop = asyncio.get_running_loop()
@@ -207,12 +210,14 @@ class Env:
         )
         await self._broker.start()
         self._io = self._create_io(self._clock)
+        # This in-process connection to the broker raises an error if a wait can never end.
         self._loopback = _DeadlockDetector(self._broker, self._running_jobs, self._progress_marker)
         # Zero jitter makes the SDK reconnect immediately, without the test having to advance the clock.
         self._client = Client(Settings(address="testing:1"), self._io, lambda: self._loopback, rng=lambda: 0.0)
         # Send every bulk add as a unary call, so that `lose_answer("AddJobBulk")` can drop its response.
         self._client.lanes.may_stream = False
-        # An application that closes its app, as a FastAPI lifespan does, must not then reach a real broker.
+        # Keep this client even if the tested code closes the app, as a FastAPI lifespan does.
+        # Otherwise the next call would connect to a real broker.
         self._client.outlives_app = True
         self._previous_client = self.app.use_client(self._client)
         try:
@@ -223,7 +228,8 @@ class Env:
             raise
         if self._should_run_app:
             await self._start_worker()
-        # The gate pauses the queues of sync handlers. This task opens it for async handlers that share those queues.
+        # Under SyncEnv, the queues of sync handlers are paused until the test waits for jobs. An
+        # async handler can share such a queue, so this task resumes them briefly when it has a job.
         self._gate_opener = asyncio.create_task(
             self._gate.admit_async_jobs(self._is_waiting, self._run_ready_callbacks)
         )
@@ -231,8 +237,12 @@ class Env:
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
-        """Stop the workers and the broker, and restore the app's connection. A missing stub then fails the test."""
-        self._runs.clear()  # The check for runaway jobs must not count earlier runs during the shutdown.
+        """Stop the workers and the broker, and restore the app's previous connection.
+
+        Then raise any mistake that the jobs have revealed in the test, such as a missing stub.
+        """
+        # Reset the count of attempts, or the shutdown could report earlier ones as an endless loop.
+        self._runs.clear()
         if self._manifests is not None:
             await self._run_ready_callbacks()  # Let due steps start, so that a missing stub is noticed.
         self._gate_opener.cancel()
@@ -310,7 +320,8 @@ class Env:
         Raises:
             ValueError: No step matches, or several of `function`, `result` and `error` are set.
         """
-        options_set = 3 - [function, result, error].count(None)
+        options = [function, result, error]
+        options_set = len(options) - options.count(None)
         if options_set > 1:
             raise ValueError("set only one of function, result and error")
         if not 1 <= exit_code <= 255:
@@ -432,16 +443,18 @@ class Env:
 
     @contextlib.asynccontextmanager
     async def _running_jobs(self) -> AsyncIterator[None]:
-        """Let the jobs of sync handlers run during the block. Under SyncEnv, the gate pauses their queues otherwise.
+        """Mark a block in which the test waits for jobs, so that sync handlers may run.
 
-        On exit, raise any mistake that the jobs have revealed in the test, such as a missing stub.
+        Under SyncEnv, `_gate` keeps the queues of sync handlers paused outside such a block. On
+        exit, raise any mistake that the jobs have revealed in the test, such as a missing stub.
         """
         try:
             with self._io.waiting_for_jobs(), self._gate.opened():
                 yield
         finally:
             if self._gate.queues:
-                # Let the broker learn that the queues are paused again, or it would deliver the test's next job at once.
+                # Those queues are now paused again. Let that news reach the broker, or it would
+                # deliver the next job that the test adds at once.
                 await self._run_ready_callbacks()
             self._raise_mistake()
 
@@ -452,6 +465,11 @@ class Env:
         )
 
     async def _wait_idle(self, waits: HandlerWaits) -> None:
+        """Wait until no handler is running that could finish without help from the test.
+
+        `waits.select` picks those attempts. If none ends for `waits.timeout_s` of real time, log a
+        warning and stop waiting for them. Each attempt that ends restarts that timeout.
+        """
         await self._run_ready_callbacks()
         give_up_at = self._loop.time() + waits.timeout_s
         while attempts := waits.select(self._unfinished()):
@@ -468,18 +486,19 @@ class Env:
 
     async def _run_ready_callbacks(self) -> None:
         """Yield to the event loop until it has no ready callbacks."""
-        # asyncio's ready queue is the only exact indicator. Other loops, such as uvloop, get a fixed number of
-        # iterations.
+        # Only asyncio's own loop exposes its queue of ready callbacks. With another loop, such as
+        # uvloop, every iteration counts as idle, so wait for ten times as many.
         ready: Sequence[object] | None = vars(self._loop).get("_ready")
-        idle = 0
-        # Two tasks that yield at the same time would keep the loop busy for each other.
+        idle_limit = _IDLE_ITERATIONS if ready is not None else 10 * _IDLE_ITERATIONS
+        idle_in_a_row = 0
+        # Without the lock, two callers would each see the other as a ready callback forever.
         async with self._idle_check_lock:
             for _ in range(MAX_ITERATIONS):
                 await asyncio.sleep(0)
-                idle = 0 if ready else idle + 1
-                if idle > (_IDLE_ITERATIONS if ready is not None else 10 * _IDLE_ITERATIONS):
+                idle_in_a_row = 0 if ready else idle_in_a_row + 1
+                if idle_in_a_row > idle_limit:
                     return
-                self._check_runaway()
+                self._check_runaway()  # This raises if a job keeps running without time passing.
         raise RuntimeError(f"the event loop never became idle. Handler runs so far: {dict(self._runs)}")
 
     def _check_runaway(self) -> None:
@@ -555,13 +574,14 @@ class SyncEnv:
     def __enter__(self) -> Self:
         if threads.running_loop():
             raise RuntimeError("env_sync() blocks the running event loop. Use `async with testing.env(app)` instead.")
+        # Run sync handlers on this thread, and pause their queues until the test waits for jobs.
         self._env._create_io = functools.partial(BlockingEnvIo, threading.get_ident())  # noqa: SLF001
         self._env._gate = ClaimGate(list(self.app.registry) if self._env._should_run_app else ())  # noqa: SLF001
         with contextlib.ExitStack() as stack:
             loop = stack.enter_context(background_loop())
             asyncio.run_coroutine_threadsafe(self._env.__aenter__(), loop).result()
             stack.callback(lambda: asyncio.run_coroutine_threadsafe(self._env.__aexit__(), loop).result())
-            self._cleanup = stack.pop_all()
+            self._cleanup = stack.pop_all()  # Startup succeeded, so leave the clean-up to __exit__.
         return self
 
     def __exit__(self, *exc_info: object) -> None:

@@ -65,7 +65,11 @@ def _flatten(document: Any) -> Iterator[Any]:
 
 
 def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any:
-    """Parse a file as JSON, or else as YAML, or else as a series of JSON objects. Raises ManifestError."""
+    """Parse a file as JSON, or else as YAML, or else as a series of JSON objects.
+
+    A duplicate key is an error. If `duplicates` is given, a nested one in YAML only adds a warning
+    to that list. Raises ManifestError, whose message names the file as `source`.
+    """
 
     def check_keys(pairs: list[tuple[str, Any]]) -> None:
         """Raise ManifestError if the members of a JSON object repeat a key."""
@@ -79,7 +83,7 @@ def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any
 
     encoding = json.detect_encoding(data)
     try:
-        data = data.decode(encoding).encode()
+        data = data.decode(encoding).encode()  # Convert UTF-16 or UTF-32 to UTF-8.
     except UnicodeError:
         problem = encoding_problem(data) or f"is not valid {encoding}"
         raise ManifestError(f"{source} {problem}") from None

@@ -134,12 +134,13 @@ def is_data(reference: str) -> bool:
 
 
 def plan(spec: specs.TemplateSpec) -> Plan:
-    """Decide which references in a template's pods and requests are replaced, and which stay as text.
+    """Decide which references in a template's pods and requests are replaced.
 
-    A reference that the broker could not resolve stays as text with a warning, so it cannot invalidate the graph.
+    If the broker could not resolve a reference, it would reject the whole template. In the value of
+    an environment variable, such a reference therefore stays as text, with a warning.
 
     Raises:
-        ManifestError: Such a reference is outside the value of an environment variable, or `allowedNames` is invalid.
+        ManifestError: Such a reference is in any other field, or `allowedNames` is invalid.
     """
     _check_allowed_names(spec)
     steps = {step.name: step for step in spec.steps_by_field.values()}
@@ -154,6 +155,7 @@ def plan(spec: specs.TemplateSpec) -> Plan:
             continue
         reserved_object, step_warnings = _plan_step(field, step, spec, outline, dependencies)
         warnings += step_warnings
+        # The object maps a reference to itself if it is replaced, and else to its escaped form.
         kept_as_text = [reference for reference, value in reserved_object.items() if value != reference]
         has_replaced_references = len(kept_as_text) < len(reserved_object)
         if has_replaced_references:
@@ -167,13 +169,15 @@ def plan(spec: specs.TemplateSpec) -> Plan:
 def _plan_step(
     field: str, step: specs.Step, spec: specs.TemplateSpec, outline: Outline, dependencies: Mapping[str, set[str]]
 ) -> tuple[dict[str, str], list[str]]:
-    """Return the reserved object for a step's pod or request, and the warnings about its references.
+    """Return the reserved object for a step's pod or HTTP request, and its references' warnings.
 
-    The object maps each reference to itself if the broker can resolve it, and otherwise to its escaped form `$$(...)`,
-    which the broker leaves as text. The steps that the resolvable references name are added to `dependencies`.
+    The object maps each reference to itself if the broker can resolve it, and otherwise to its
+    escaped form `$$(...)`, which the broker leaves as text. A resolvable reference to another step
+    also adds that step to this one's `dependencies`.
 
     Raises:
-        ManifestError: A reference that cannot be resolved is outside the value of an environment variable.
+        ManifestError: A reference cannot be resolved. The value of an environment variable is
+            exempt, and only gets a warning.
     """
     assert step.job is not None
     form = "pod" if step.job.http is None else "http"
@@ -186,15 +190,20 @@ def _plan_step(
         warnings.extend(_misplaced(slot, where))
         for reference in slot.flow_references:
             problem = _obstacle(reference, step, spec, outline, dependencies)
-            if problem and slot.kind != "variable":
-                raise specs.ManifestError(f"{where}: {reference} cannot be replaced, because {problem}")
             if not problem:
                 # Record the new dependency, so that a later reference cannot close a cycle.
                 dependencies[step.name].update(grammar.steps_in(reference))
+                # If the step that it refers to has no result, this step can be skipped too.
                 warnings.extend(_inherited_skip(reference, step, spec, where))
-            elif not foreign_references.found_in(reference):  # Argo and Tekton syntax gets a warning of its own.
-                warnings.append(f"{where}: {reference} stays as text, because {problem}")
-            reserved_object[reference] = f"${reference}" if problem else reference
+                reserved_object[reference] = reference
+            elif slot.kind == "variable":
+                # Argo and Tekton syntax gets a warning of its own.
+                if not foreign_references.found_in(reference):
+                    warnings.append(f"{where}: {reference} stays as text, because {problem}")
+                reserved_object[reference] = f"${reference}"
+            else:
+                message = f"{where}: {reference} cannot be replaced, because {problem}"
+                raise specs.ManifestError(message)
     return reserved_object, warnings
 
 
@@ -319,7 +328,7 @@ def data_of(job: specs.JobTemplate) -> Any:
 def _dependencies(step: specs.Step) -> set[str]:
     """Return the steps that a step lists in `dependsOn`, or refers to outside its pod."""
     data = data_of(step.job) if step.job else None
-    for_each = step.for_each or None  # UNSET cannot be encoded.
+    for_each = step.for_each or None  # Turn msgspec.UNSET into None, which JSON can encode.
     # Encoding the fields as JSON lets one search find the references at any depth.
     text = msgspec.json.encode([data, step.when, step.template, for_each]).decode()
     return {*step.depends_on, *grammar.steps_in(text)}
@@ -340,7 +349,8 @@ def _obstacle(
     name = reference.removeprefix("$(").removesuffix(")")
     if not is_valid(name):
         return f"it is not a valid reference; correct it, or write ${reference} for the text"
-    # `params.build.image` splits into `params.build` and ["image"]. For other references, `fields` is empty.
+    # `params.build.image` splits into `params.build` and ["image"]. `fields` is empty unless the
+    # reference is to a parameter, so the next three checks apply only to parameters.
     whole, fields = grammar.split_parameter(name)
     root, _, parameter = whole.partition(".")
     types = {param.name: param.type for param in spec.params}

@@ -117,7 +117,8 @@ class _Loader(yaml.SafeLoader):
                 key = yaml.ScalarNode(f"{_TAG}str", text, key.start_mark)
                 node.value[index] = (key, value)
             if key.value in seen:
-                # Do not quote a key in a file with a Secret, because YAML can mistake a part of its value for one.
+                # In a file with a Secret, give only the key's position. YAML can misread part of an
+                # unquoted password as a key, and the message must not reveal it.
                 label = f"in column {key.start_mark.column + 1}" if self.hides_keys else repr(key.value)
                 # A repeated top-level key means that two documents lack a separator, so one of them would be lost.
                 is_top_level = key.start_mark.column == 0

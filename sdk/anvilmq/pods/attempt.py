@@ -287,9 +287,10 @@ def has_sample_values(handler: Handler) -> bool:
 
 
 def _template(pool: Pool, handler: Handler, payload: str) -> dict[str, Any]:
-    """Return a copy of the handler's pod template that never restarts, and has the payload as a file. Raises Malformed.
+    """Return a copy of the handler's pod template, prepared for use in a Job. Raises Malformed.
 
-    The payload is stored in an annotation, which a volume exposes to every container.
+    The copy never restarts, has the pool's label, and drops any `metadata.name`. The payload is
+    stored in an annotation, which a volume exposes to every container as a file.
     """
     check_shape(handler.pod or {})
     template = msgspec.json.decode(msgspec.json.encode(handler.pod))  # This makes a deep copy.
@@ -343,25 +344,68 @@ def unreplaced(handler: Handler, payload: bytes) -> list[str]:
 def _replace_references(
     template: dict[str, Any], handler: Handler, payload: str, values: Mapping[str, msgspec.Raw] | None
 ) -> None:
-    """Replace the references in a pod. `values` are those in the job's reserved object, if it has one."""
-    for slot in (slot for slot in pod_references.slots(template, _allowed(handler)) if slot.kind):
-        subject = f"variable {slot.holder.get('name')}" if slot.kind == "variable" else f"{slot.kind} {slot.text}"
-        fixed, text = _split_image(slot, handler) if slot.kind == "image" else ("", slot.text)
-        try:
-            texts = {} if values is None else {name: _unquoted(values[name]) for name in slot.flow_references}
-        except KeyError as error:
-            problem = f"{subject} needs {error.args[0]}, which is newer than this run; start a new run"
-            raise PayloadUnusable(problem) from None
-        text = _substituted({"value": text}, payload, subject, texts)["value"]
-        # A job's data is not trusted, so this check uses the handler's copy of the list.
-        if slot.kind == "name" and (
-            problem := allowed_names.problem(text, allowed_names.list_for(slot.path), _allowed(handler))
-        ):
-            raise PayloadUnusable(f"{subject}: {text[:200]!r} {problem}")
-        if slot.kind in _FORMATS and not _FORMATS[slot.kind][1].fullmatch(text):
-            shown, source = text[bool(fixed) : 200], "the value that it refers to" if texts else "the payload"
-            raise PayloadUnusable(f"{subject}: {shown!r} is not a valid {_FORMATS[slot.kind][0]}; correct {source}")
-        slot.holder[slot.path[-1]] = fixed + text
+    """Replace the references in a pod template, in place. Raises PayloadUnusable or Malformed.
+
+    `$(data.FIELD)` is read from the payload. Other references, such as `$(params.day)`, are read
+    from `values`, which the broker has resolved. They stay as text if `values` is None.
+    """
+    # A slot is a string in the pod that may contain references.
+    for slot in pod_references.slots(template, _allowed(handler)):
+        if not slot.kind:
+            continue  # This field does not support references.
+        label = slot.holder.get("name") if slot.kind == "variable" else slot.text
+        subject = f"{slot.kind} {label}"  # Errors name the field this way, as in "variable DAY".
+        if slot.kind == "image":
+            repository, text = _split_image(slot, handler)  # Only the tag or digest can change.
+        else:
+            repository, text = "", slot.text
+        flow_values = _flow_values(slot, values, subject)
+        text = _substitute(text, payload, flow_values, subject)
+        if slot.kind == "name":
+            _check_allowed_name(text, slot, handler, subject)
+        if slot.kind in _FORMATS:
+            format_name, pattern = _FORMATS[slot.kind]
+            if not pattern.fullmatch(text):
+                shown = text[1:200] if repository else text[:200]  # Omit an image's ":" or "@".
+                source = "the value that it refers to" if flow_values else "the payload"
+                problem = f"{shown!r} is not a valid {format_name}"
+                raise PayloadUnusable(f"{subject}: {problem}; correct {source}")
+        key = slot.path[-1]
+        slot.holder[key] = repository + text  # `holder` is the dict or list that has the string.
+
+
+def _flow_values(
+    slot: pod_references.Slot,
+    values: Mapping[str, msgspec.Raw] | None,
+    subject: str,
+) -> dict[str, str]:
+    """Map each reference in a pod's string that the broker resolves to the text of its value.
+
+    `values` has the resolved JSON by reference, or is None if the job carries no such values.
+
+    Raises:
+        PayloadUnusable: A value is missing, because its reference was added after the run started.
+    """
+    if values is None:
+        return {}
+    try:
+        return {name: _unquoted(values[name]) for name in slot.flow_references}
+    except KeyError as error:
+        problem = f"{subject} needs {error.args[0]}, which is newer than this run; start a new run"
+        raise PayloadUnusable(problem) from None
+
+
+def _check_allowed_name(
+    name: str,
+    slot: pod_references.Slot,
+    handler: Handler,
+    subject: str,
+) -> None:
+    """Raise PayloadUnusable unless `allowedNames` permits this name in the pod's field `slot`."""
+    # A job's data is not trusted, so the list comes from the handler.
+    problem = allowed_names.problem(name, allowed_names.list_for(slot.path), _allowed(handler))
+    if problem:
+        raise PayloadUnusable(f"{subject}: {name[:200]!r} {problem}")
 
 
 def _fill_samples(template: dict[str, Any], handler: Handler) -> None:
@@ -383,15 +427,20 @@ def _fill_samples(template: dict[str, Any], handler: Handler) -> None:
 
 
 def _is_replaceable(slot: pod_references.Slot, handler: Handler) -> bool:
+    """Return whether a handler can replace every reference in a string, so that no `$` remains.
+
+    Any handler can use `$(data.FIELD)`. Only a step has the flow's values, such as `$(params.day)`.
+    """
     is_available = _is_step(handler) or not slot.flow_references
     return is_available and "$" not in pod_references.REFERENCE.sub("", slot.text)
 
 
 def _split_image(slot: pod_references.Slot, handler: Handler) -> tuple[str, str]:
-    """Split an image into its fixed repository and its tag or digest, which keeps the leading ":" or "@".
+    """Split an image such as `app:$(params.tag)` into `app` and `:$(params.tag)`.
 
     Raises:
-        Malformed: The repository has a reference, or the tag has one that this handler cannot replace.
+        Malformed: The repository has a reference. Or the tag or digest has one that this handler
+            has no value for, such as `$(params.tag)` in a handler that is not a step of a flow.
     """
     match = pod_references.TAGGED_IMAGE.fullmatch(slot.text)
     if match and _is_replaceable(slot, handler):
@@ -403,23 +452,33 @@ def _split_image(slot: pod_references.Slot, handler: Handler) -> tuple[str, str]
     raise Malformed(f"image {slot.text}: only the tag or digest can be a reference; {remedy}")
 
 
-def _substituted(
-    variable: dict[str, Any], payload: str, subject: str = "", texts: Mapping[str, str] | None = None
-) -> dict[str, Any]:
+def _substitute(text: str, payload: str, flow_values: Mapping[str, str], subject: str) -> str:
+    """Return a text with its references replaced. Raises PayloadUnusable, which blames `subject`.
+
+    `$(data.FIELD)` is read from the payload. Any other reference is read from `flow_values`, and
+    stays as it is if it has no value there.
+    """
+
     def replace(match: re.Match[str]) -> str:
-        if pod_references.is_data(match[0]):
+        """Return a reference's value, with `$` escaped so that Kubernetes does not expand it."""
+        reference = match[0]
+        if pod_references.is_data(reference):
+            field_path = match[1].split(".")[1:]  # `data.user.id` becomes ["user", "id"].
             try:
-                value = _lookup(payload, match[1].split(".")[1:])
+                value = _lookup(payload, field_path)
             except (LookupError, msgspec.DecodeError, ValueError, RecursionError):
-                problem = f"{subject} needs {match[0]}, but the payload has no such field; add it"
+                problem = f"{subject} needs {reference}, but the payload has no such field; add it"
                 raise PayloadUnusable(problem) from None
-        elif (value := (texts or {}).get(match[0], match[0])) == match[0]:
-            return value
+        else:
+            value = flow_values.get(reference, reference)
+            if value == reference:
+                return reference  # There is nothing to replace it with, so keep it as written.
         if "\0" in value:
-            raise PayloadUnusable(f"{match[0]} contains a NUL character, which a variable cannot hold; remove it")
+            problem = f"{reference} contains a NUL character, which a variable cannot hold"
+            raise PayloadUnusable(f"{problem}; remove it")
         return _escape_dollars(value)
 
-    return variable | {"value": pod_references.REFERENCE.sub(replace, variable["value"])}
+    return pod_references.REFERENCE.sub(replace, text)
 
 
 def _lookup(payload: str, path: list[str]) -> str:

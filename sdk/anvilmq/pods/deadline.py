@@ -33,9 +33,10 @@ class Deadline:
         self._wall_ms = wall_ms
 
     def resume(self, stored: types_pb2.Job) -> None:
-        """Restore the deadline that an earlier attempt started, unless a user has retried the job since then.
+        """Restore the deadline that an earlier attempt started, or reset it after a manual retry.
 
-        `stored` is the broker's record of the job. Each manual retry changes its `starts_before_retry`.
+        `stored` is the broker's record of the job. Each manual retry changes the record's
+        `starts_before_retry`, so the progress keeps a copy of that counter to detect one.
         """
         if self.limit_s is None:
             return
@@ -45,7 +46,7 @@ class Deadline:
             progress.started_at_ms = 0  # The job gets its full time again.
             progress.starts_before_retry = stored.starts_before_retry
         if progress.started_at_ms:
-            self.start()
+            self.start()  # This counts from the saved start time.
 
     def start(self) -> None:
         """Set the deadline, counting from the saved start time, or from now if there is none.
@@ -92,7 +93,10 @@ class Deadline:
         return self.at_s is not None and not error.permanent
 
     def final_error(self, error: HandlerFailed, backoff: types_pb2.Backoff) -> HandlerFailed:
-        """Return the error to report, which is permanent if the next attempt could not start in time."""
+        """Return a retryable error unchanged if a retry can start in time, or else a permanent one.
+
+        The deadline must have started, which callers check with `can_prevent_retry`.
+        """
         assert self.at_s is not None
         # Kubernetes can stop a Job slightly early, so treat the last moments before the deadline as already used.
         left_s = self.at_s - self._now_s() - _EARLY_STOP_S
@@ -104,7 +108,10 @@ class Deadline:
         return HandlerFailed(with_detail(summary, error.reason), permanent=True)
 
     def _shortest_delay_s(self, backoff: types_pb2.Backoff) -> float:
-        """Return the shortest backoff that jitter allows before the next attempt, or 0 if this is the last one."""
+        """Return the shortest backoff that jitter allows before the next attempt.
+
+        Return 0 for the last attempt, so that its error never blames a backoff that will not occur.
+        """
         if self._job.is_last:
             return 0
         is_exponential = backoff.kind != types_pb2.BACKOFF_KIND_FIXED

@@ -67,11 +67,11 @@ def render(
 
 
 def _check_references(handler: Handler, job: Job, payload: bytes, notes: Notes) -> None:
-    """Warn of each reference in the pod that this run has no value for, and that therefore stays as text.
+    """Warn of each reference in the pod that stays as text because this run has no value for it.
 
     Raises:
-        HandlerFailed: They differ from those that stayed as text when the run started. This means that an edit of the
-            step has changed its references, which only a new run can resolve.
+        HandlerFailed: The step was edited during the run, so its unresolved references are not the
+            ones that the run started with. Only a new run can resolve the new ones.
     """
     unresolved = attempt.unreplaced(handler, payload)
     # The header has a digest of the references that stayed as text when the run started. Older releases did not set it.

@@ -32,8 +32,12 @@ class Reader(Protocol):
 async def fetch(app: Anvil, read: Reader, flow_id: str, job_id: str, since: float | None = None) -> Lineage:
     """Return the nodes from a flow's root down to the job `job_id`. Raises AnvilError.
 
-    If a node is missing or the token cannot read it, only the nodes below it are returned. `read` is a cache, which may
-    reuse a response that was requested after the time `since`. None requires new responses.
+    This follows the parents upwards from the job. If one is missing or the token cannot read it,
+    only the nodes below it are returned.
+
+    Args:
+        read: Calls the broker through a cache.
+        since: The cache may reuse a response that was requested after this time. None forbids that.
     """
     nodes: list[GetFlowResponse] = []
     with contextlib.suppress(errors.PermissionDenied, errors.NotFound):
@@ -42,10 +46,10 @@ async def fetch(app: Anvil, read: Reader, flow_id: str, job_id: str, since: floa
             # An older broker ignores node_only, so the depth also limits the response.
             request = GetFlowRequest(job_id=job_id, depth=1, include_source=is_root, node_only=True)
             call = partial(app.client.call, GetFlowResponse, request)
-            # The root's source (its template and parameters) can be slow to read. A step needs only fields of the root
-            # that never change, so a cached root of any age will do, unless the root itself was asked for.
-            is_ancestor = bool(nodes)
-            accepts_any_age = is_root and is_ancestor
+            # The root is slow to read, because it includes the flow's template and parameters.
+            # A job below it needs only fields that never change, so any cached copy will do.
+            is_above_requested_job = bool(nodes)
+            accepts_any_age = is_root and is_above_requested_job
             node = await read(("node", job_id), call, since=-math.inf if accepts_any_age else since)
             nodes.insert(0, node)
             parent_ids = node.root.job.parent_ids

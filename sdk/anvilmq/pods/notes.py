@@ -65,7 +65,11 @@ class Notes:
             self._job.log(message, level="warning")
 
     def report_blocked(self, reason: str, message: str) -> None:
-        """Report why the attempt is making no progress. This is sent every time, in case the broker has missed it."""
+        """Report why the attempt is making no progress, and add the message to the job's log.
+
+        Unlike other reports, the reason is sent on every call, in case the broker has missed it.
+        The log still gets each message only once.
+        """
         self._blocked = (reason, message)
         self._job.set_blocked(reason, message)
         self.warn(message)

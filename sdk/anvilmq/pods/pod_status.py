@@ -64,8 +64,21 @@ def message_limit(pod: Live) -> int:
     return min(_MAX_MESSAGE_BYTES, _MAX_POD_MESSAGE_BYTES // count)
 
 
+def _message_explains(pod: Live, container: str, terminated: Live) -> bool:
+    """Return whether a failed container's termination message can explain its failure.
+
+    With `resultFrom: Fields`, the container writes its result there instead. If the container never
+    started, however, the message comes from the container runtime and says why.
+    """
+    # A process that has run ends with one of these reasons. Others, such as StartError, precede it.
+    has_started = terminated.get("reason", "Error") in ("Error", "OOMKilled")
+    if not has_started:
+        return True
+    return not _writes_fields(pod, container)
+
+
 def failure(job_pods: Sequence[Live]) -> Failure:
-    """Explain why a Job failed, from the last of its failed pods that has a reason or a non-zero exit code."""
+    """Explain why a Job failed, from its last failed pod with a reason or a non-zero exit code."""
     for pod in reversed(job_pods):
         if phase(pod) != "Failed":
             continue
@@ -78,11 +91,7 @@ def failure(job_pods: Sequence[Live]) -> Failure:
             ended = container_state(pod, name).get("terminated") or {}
             if ended.get("exitCode"):
                 summary = f"container {name} of {subject} {describe_exit(ended)}"
-                # With resultFrom: Fields, the termination message holds a result and does not explain the failure.
-                # If the container could not start, however, the runtime has written its own explanation there.
-                has_started = ended.get("reason", "Error") in ("Error", "OOMKilled")
-                message_is_result = has_started and _writes_fields(pod, name)
-                detail = "" if message_is_result else ended.get("message", "")
+                detail = ended.get("message", "") if _message_explains(pod, name, ended) else ""
                 return Failure(summary, detail, ended["exitCode"])
     return Failure("the pod failed without an exit code")
 

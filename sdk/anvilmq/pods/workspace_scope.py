@@ -51,10 +51,14 @@ class Scope(NamedTuple):
 async def find(
     find_template: Callable[[str], Awaitable[Live | None]], app: Anvil, handler: Handler, lineage: Lineage
 ) -> Scope:
-    """Return the part of a flow that shares a step's workspace. Raises AnvilError, or the error of `find_template`.
+    """Return the ID of the run that owns a step's workspace, and the workspaces declared under it.
 
-    `lineage` must reach from the flow's root to the step. The search goes upwards from the step's parent and collects
-    each template's workspace. It ends at the first run with a private workspace, or else at the root.
+    `lineage` must reach from the flow's root to the step. The search goes upwards from the step's
+    parent to the owner, and collects each template's workspace on the way. The owner is the nearest
+    run with a private workspace, or else the root. If a nested run has already used a volume claim,
+    that claim's owner applies instead, so that an edit of `private` cannot move the run's files.
+
+    Raises AnvilError, or the error of `find_template`.
     """
     flow_id = lineage[0].root.job.job_id
     scope_id = ""  # It stays empty until the owner of the workspace is known.
@@ -67,12 +71,11 @@ async def find(
         elif node.root.step.kind == STEP_KIND_TEMPLATE:
             job = (await app.client.call(GetJobResponse, GetJobRequest(job_id=node_id))).job
             template_name = node.root.step.template
-            parameters_json = job.data
+            parameters_json = job.data  # A nested run's payload is its parameters.
             progress = parse_progress(job.progress_json)
-            # A nested run's progress records the volume claim that it has used, and the ID of the claim's owner unless
-            # that is the root. The run keeps that claim, even if `private` has been edited since then.
-            if not scope_id and progress.workspace:
-                scope_id = progress.scope or flow_id
+            has_used_claim = bool(progress.workspace)
+            if not scope_id and has_used_claim:
+                scope_id = progress.scope or flow_id  # `scope` is unset if the root owns the claim.
         else:
             continue  # Only the run of a template can declare a workspace.
         template = await find_template(template_name) if template_name else None

@@ -30,17 +30,23 @@ async def check_retry(admin: Admin, job_id: str, *, retry_from: str) -> None:
 
 
 async def check(admin: Admin, request: RetryFlowRequest | RetryJobRequest, *, retry_from: str) -> None:
-    """Raise FailedPrecondition if a retry repeats some, but not all, of the steps that used a deleted workspace.
+    """Refuse a retry that repeats some, but not all, of the steps that used a deleted workspace.
 
-    The repeated steps would lack the files of the others. The error suggests a better step to retry from, by appending
-    its path to `retry_from`, which is a phrase such as "use --from".
+    The repeated steps would lack the files of the others. They are taken from the broker's dry run
+    of the retry. If the broker cannot list them, they are guessed from the flow's graph.
+
+    Args:
+        retry_from: A phrase such as "use --from", which the error puts before a suggested step.
+
+    Raises:
+        FailedPrecondition: The retry is refused.
     """
     is_job = isinstance(request, RetryJobRequest)
     target = request.job_id if isinstance(request, RetryJobRequest) else request.flow_id
     try:
         repeated = await _completed_steps_in_plan(admin, request)
         if repeated is None and not is_job:
-            return  # Without a plan, the repeated steps can be guessed only for the retry of a job.
+            return  # The broker has no list, and a guess needs one job to start from.
         if repeated == set():
             return  # The retry repeats no completed step.
         root = (await admin.get_flow(flow_steps.whole_flow(target))).root
@@ -100,9 +106,9 @@ async def _deleted_workspaces(admin: Admin, root: FlowTree) -> list[set[str]]:
             completed.add(job.job_id)
             if job.jobless:
                 continue  # A graph, a loop or an approval runs no handler, so it writes no files.
-            # A job without a workspace gets the owner "", which is never in `completed`.
             owner_id = pod_progress.workspace_owner(job.progress_json, flow_id)
-            users[owner_id].add(job.job_id)
+            if owner_id:  # It is empty if the job used no workspace.
+                users[owner_id].add(job.job_id)
     return [jobs for owner, jobs in users.items() if owner in completed]
 
 

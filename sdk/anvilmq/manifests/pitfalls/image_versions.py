@@ -14,10 +14,11 @@ _REAL_LIMIT: Final = "make the whole image a reference, and list each tag or dig
 
 
 def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
-    """Yield a warning wherever a run can choose an image version that `allowedNames.images` appears to forbid.
+    """Warn wherever a run can choose an image version that `allowedNames.images` seems to forbid.
 
-    The list is not checked for an image such as `app:$(params.tag)`, whose repository is fixed. Where it is checked, an
-    entry with a wildcard in its tag still allows any digest.
+    There are two cases. The runner does not check the list at all for an image whose repository is
+    fixed, such as `app:$(params.tag)`. It does check any other image with a reference, but an entry
+    with a wildcard in its tag then still allows any digest.
     """
     entries = spec.allowed_names.get("images")
     if not entries:

@@ -29,11 +29,13 @@ def warnings(outer: Outline, templates: Mapping[str, Outline]) -> list[str]:
 
 
 def _nested_keys(outer: Outline, templates: Mapping[str, Outline]) -> Iterator[tuple[str, str]]:
-    """Yield the name and concurrency key of each nested template that has the outer one's `concurrency.name`.
+    """Yield the name and key of each nested template with the outer one's `concurrency.name`.
 
-    Each key is rewritten with the arguments that lead to it, so that it can be compared with the outer template's key.
+    The parameters in each `concurrency.key` are replaced with the arguments passed down to it. For
+    example, if `outer` passes `db: $(params.env)`, the key `$(params.db)` becomes `$(params.env)`,
+    which can be compared with the outer template's own key.
     """
-    pending = list(outer.calls)
+    pending = list(outer.calls)  # Each call is the name of a nested template and its arguments.
     # The loop is bounded because invalid templates can run each other in a cycle.
     for _ in range(_MAX_VISITS):
         if not pending:

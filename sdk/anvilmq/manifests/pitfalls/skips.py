@@ -88,9 +88,10 @@ def _links(step: specs.Step, pod_values: Mapping[str, str] | None) -> bypasses.L
 
 
 def _input_references(step: specs.Step, pod_values: Mapping[str, str] | None) -> list[Reference]:
-    """Return the references to other steps in a step's data, template parameters, `forEach` and pod.
+    """Return the references to other steps in a step's data, template params, `forEach` and pod.
 
-    The values of `pod_values` are the references in the step's pod. It is None if the broker resolves none of them.
+    `pod_values` maps each reference in the pod to the text that the broker is asked to resolve for
+    it. It is None if the pod has no reference for the broker to resolve.
     """
     data = pod_references.data_of(step.job) if step.job else None
     params = step.template.params if step.template else None
