@@ -52,6 +52,7 @@ Response = TypeVar("Response", bound=Message)
 _CLAIM: Final = "PersistentVolumeClaim"
 _LOCKS: Final = weakref.WeakValueDictionary[str, asyncio.Lock]()
 """Makes the steps of a scope that start together wait for the first one to create the claim."""
+_DEFAULT_KEEP_FAILED_S: Final = 86_400
 _CREATION_LOCK: Final = "any scope"
 """The key in `_LOCKS` that lets only one scope create its owner and claim at a time. It is not a valid ID."""
 
@@ -90,8 +91,9 @@ class StepWorkspace:
         Raises NotReady if the claim cannot be created yet.
 
         Args:
-            nodes: The path from the flow's root down to the step.
-            since: Another attempt's read is reused if it started after this time. None demands a new read.
+            nodes: The path from the flow's root down to the step. It is empty outside a flow.
+            since: Cached reads from the API server are accepted if they started after this time.
+                None bypasses the cache.
             is_replacement: Whether the Job replaces one whose pod was disrupted, and so needs the same claim.
         """
         assert handler.workspace is not None
@@ -101,7 +103,7 @@ class StepWorkspace:
         previous_claim_uid = self._notes.progress.workspace
         path = handler.workspace.mount_path
         if is_replacement and previous_claim_uid:
-            claim = await self._require(previous_claim_uid)
+            claim = await self._require_claim(previous_claim_uid)
         else:
             find_template = partial(self._cluster.find_shared, model.FLOW_TEMPLATE, since=since)
             scope = await self._retry_until_available(
@@ -121,7 +123,7 @@ class StepWorkspace:
             return ""
         claim = await self._find(_CLAIM, since)
         if claim is None or not _is_intact(claim, uid):
-            claim = await self._require(uid)
+            claim = await self._require_claim(uid)
         warning = pods.phase(claim) == "Pending" and await self._cluster.last_warning(claim, since)
         return f"claim {self._name} is not bound: {warning}" if warning else ""
 
@@ -150,29 +152,32 @@ class StepWorkspace:
             raise HandlerFailed(str(error), permanent=True) from None
 
     async def _record(self, uid: str, nodes: Sequence[types.Job]) -> None:
-        """Save the claim's UID in the progress of the step, and of the loops and templates around it in its scope.
+        """Save the claim's UID in the broker, so that later steps can detect a replaced claim.
 
-        Later steps compare it with their own claim to detect lost files. `nodes` is the path from the flow's root down
-        to the step.
+        It goes into the progress of the step, and of the loops and templates around it in its
+        scope, because retention can delete the step's own job once those have completed. `nodes`
+        is the path from the flow's root down to the step.
         """
         progress = self._notes.progress
         is_private = self._scope_id != self._flow_id
         progress.workspace = uid
         progress.scope = self._scope_id if is_private else msgspec.UNSET
         self._notes.save()
-        # Retention can delete the jobs inside a completed loop or template, so those nodes get the record too.
-        record = {WORKSPACE_KEY: uid} | ({SCOPE_KEY: self._scope_id} if is_private else {})
+        record = {WORKSPACE_KEY: uid}
         step = nodes[-1]
-        inside = list(nodes[1:-1])  # The nodes between the root and the step.
+        ancestors = list(nodes[1:-1])  # Outermost first, without the root.
         if is_private:
-            inside = list(itertools.dropwhile(lambda node: node.job_id != self._scope_id, inside))
-        enclosing = {node.job_id: record for node in inside if node.jobless}  # Loops and templates are jobless.
-        for job_id, value in {step.job_id: progress, **enclosing}.items():
+            record[SCOPE_KEY] = self._scope_id
+            # Skip the ancestors above the nested run, which do not use its private workspace.
+            ancestors = list(itertools.dropwhile(lambda node: node.job_id != self._scope_id, ancestors))
+        loops_and_templates = {node.job_id: record for node in ancestors if node.jobless}
+        for job_id, value in {step.job_id: progress, **loops_and_templates}.items():
             text = msgspec.json.encode(value).decode()
             request = ReportProgressRequest(job_id=job_id, progress_json=text, without_lease=True)
             await self._call(ReportProgressResponse, request)
 
-    async def _require(self, uid: str) -> Live:
+    async def _require_claim(self, uid: str) -> Live:
+        """Return the claim with this UID. Raises HandlerFailed if it was deleted or replaced."""
         claim = await self._find(_CLAIM)
         if claim is None or not _is_intact(claim, uid):
             raise HandlerFailed(f"the run's workspace, claim {self._name}, was deleted before the pod started")
@@ -181,28 +186,34 @@ class StepWorkspace:
     async def _provide(self, job: Live, scope: Scope, path: str, since: float | None) -> Live:
         """Return the scope's claim, and create it if it is missing.
 
-        Raises HandlerFailed if a completed step left its files on a claim that is gone, and NotReady while an earlier
-        claim is still in use or being deleted.
+        On first use, a claim is checked for being the only one that the scope's steps have used.
+        Its UID is then put on the owner as a label, so that later calls skip the check.
+
+        Args:
+            job: The manifest of the step's Job, which will mount the claim at `path`.
+            since: Cached reads from after this time are tried before a fresh read, if it is set.
+
+        Raises:
+            HandlerFailed: A completed step left its files on a claim that is gone.
+            NotReady: An earlier claim is still in use or being deleted.
         """
-        # Look in the cached reads from after `since` first. If they show no ready claim, read afresh (None).
-        reads: list[float | None] = [None]
-        if since is not None:
-            reads = [since, None]
+        reads: list[float | None] = [None] if since is None else [since, None]
         for read_since in reads:
             owner = await self._find("Job", read_since)
             claim = await self._find(_CLAIM, read_since)
             is_usable = bool(owner and claim and not pods.is_deleting(owner) and not pods.is_deleting(claim))
-            uid = claim["metadata"]["uid"] if claim and is_usable else ""
-            # A claim is ready once its UID is on the owner, where an earlier call put it after the checks below.
-            if claim and owner and owner["metadata"]["labels"].get(render.CLAIM_UID) == uid:
+            usable_uid = claim["metadata"]["uid"] if claim and is_usable else ""
+            if claim and owner and owner["metadata"]["labels"].get(render.CLAIM_UID) == usable_uid:
                 await self._warn_of_sharing(owner, scope)
-                return claim
-        # Check that no step has used another claim: completed steps in the broker, and the others by their Jobs.
-        # The Jobs are listed first, so that a step that completes in between is not missed by both checks.
+                return claim  # It has already been checked.
+        # The claim is missing, unusable or unchecked. The broker shows which claims the completed
+        # steps used, and the Jobs show it for the other steps. List the Jobs first, so that a step
+        # that completes in between is not missed by both.
         scope_jobs = await self._cluster.jobs(f"{pod_workspace.SCOPE}={scope.id}")
-        await self._require_no_files_elsewhere(uid)
-        await self._vacate_earlier_claims(scope_jobs, uid, job["metadata"]["labels"][attempt.JOB_ID])
-        if not is_usable and (claim or (owner and pods.is_deleting(owner))):
+        await self._require_no_files_elsewhere(usable_uid)
+        await self._clear_jobs_of_earlier_claims(scope_jobs, usable_uid, job["metadata"]["labels"][attempt.JOB_ID])
+        has_unusable_claim = bool(claim) and not is_usable
+        if has_unusable_claim or (owner and pods.is_deleting(owner)):
             raise NotReady(f"waiting for the deletion of the earlier claim {self._name}")
         claim = claim or await self._create_claim(job, scope, path, owner)
         # Record the outermost run that declares the workspace, for `_warn_of_sharing`.
@@ -212,13 +223,15 @@ class StepWorkspace:
         return claim
 
     async def _warn_of_sharing(self, owner: Live, scope: Scope) -> None:
-        """Warn in the flow's log if a nested run asks for its own size, but gets a claim that another run created.
+        """Warn in the flow's log if a nested run asks for a size, but shares another run's claim.
 
-        The owner's FIRST_USER label names that other run. It is cleared afterwards, so the warning appears only once.
-        `scope.declarations` has the workspace settings of the runs around this step, outermost first.
+        The owner's FIRST_USER label names the run that created the claim. The label is cleared
+        after the warning, so that it appears only once. `scope.declarations` has the workspace
+        settings of the runs around this step, outermost first.
         """
         first_user = owner["metadata"]["labels"].get(render.FIRST_USER)
-        if not first_user or not any(one.workspace.size for one in scope.declarations):
+        asks_for_size = any(declaration.workspace.size for declaration in scope.declarations)
+        if not first_user or not asks_for_size:
             return
         outermost = scope.declarations[0]
         if first_user == outermost.node_id:
@@ -241,13 +254,14 @@ class StepWorkspace:
         request = jobs.ListJobsRequest(
             filter=completed, view=types.JOB_VIEW_FULL, oldest_first=True, page_size=1_000, omit_payloads=True
         )
-        lost = [
-            job
-            async for page in all_pages(request, lambda: self._call(jobs.ListJobsResponse, request))
-            for job in page.jobs
-            if (record := parse_progress(job.progress_json)).workspace not in (msgspec.UNSET, uid)
-            and (record.scope or self._flow_id) == self._scope_id
-        ]
+        lost = []
+        async for page in all_pages(request, lambda: self._call(jobs.ListJobsResponse, request)):
+            for job in page.jobs:
+                progress = parse_progress(job.progress_json)
+                used_another_claim = progress.workspace not in (msgspec.UNSET, uid)
+                is_in_scope = (progress.scope or self._flow_id) == self._scope_id
+                if used_another_claim and is_in_scope:
+                    lost.append(job)
         if not lost:
             return
         # Suggest a retry from the earliest such step, because none of the steps before it needs the lost files.
@@ -262,23 +276,29 @@ class StepWorkspace:
             permanent=True,
         )
 
-    async def _vacate_earlier_claims(self, earlier: Sequence[Live], uid: str, step_id: str) -> None:
-        for metadata in (item for item in earlier if item["labels"].get(render.CLAIM_UID) != uid):
+    async def _clear_jobs_of_earlier_claims(self, scope_jobs: Sequence[Live], uid: str, step_id: str) -> None:
+        """Delete the Jobs that used a claim other than `uid` and whose outcome has been reported.
+
+        Raises NotReady if such a Job is still unreported, unless it belongs to the step `step_id`.
+        """
+        for metadata in (item for item in scope_jobs if item["labels"].get(render.CLAIM_UID) != uid):
             if attempt.REPORTED in metadata["labels"]:
                 await self._cluster.delete_job(metadata, "Background")  # Its pod holds the earlier claim.
             elif metadata["labels"].get(attempt.JOB_ID) != step_id:
                 raise NotReady(f"claim {self._name} was deleted, and Job {metadata['name']} may still be using it")
 
     async def _create_claim(self, job: Live, scope: Scope, path: str, owner: Live | None) -> Live:
-        """Create the claim, and its owner if there is none, provided that a dry run of the step's Job is not denied.
+        """Create the claim, and its owner if there is none.
 
-        After a refusal, the owner is deleted again. Otherwise, owners could fill the namespace's quota of Jobs and
-        leave no room for any step.
+        The owner counts toward the namespace's quota of Jobs, so a dry run checks that Kubernetes
+        would still admit the step's Job. If it or the claim is refused, the owner is deleted again,
+        because owners could otherwise fill the quota and leave no room for any step.
         """
         _, workspace, template = scope.outermost_with_size
         job = copy.deepcopy(job)  # The caller mounts the claim in the original later.
         self._mount(job, path, [workspace.access_mode])
-        # One scope at a time, or near the quota, two runs' owners could keep getting each other's steps refused.
+        # Only one scope does this at a time. If the quota had room for just two more Jobs, two
+        # scopes could otherwise each create an owner, both fail the dry run, and repeat that.
         async with _LOCKS.setdefault(_CREATION_LOCK, asyncio.Lock()):
             owner = owner or await self._create(render.owner(job, scope.id, workspace, template))
             try:
@@ -330,44 +350,52 @@ async def _jobs(cluster: Cluster, selector: str) -> list[Live]:
 async def collect(cluster: Cluster, cleaner: cleanup.Cleaner) -> None:
     """Periodically delete the workspaces that are no longer needed, until cancelled.
 
-    A workspace's claim is deleted through the podless Job that owns it. The finished Jobs of its steps are deleted too,
-    because Kubernetes keeps a claim for as long as a pod refers to it.
+    A scope is the run whose steps share a workspace. Its claim is owned by a podless Job, and is
+    deleted with that Job. The finished Jobs of its steps are deleted too, even if the owner is
+    already gone, because Kubernetes keeps a claim for as long as a pod refers to it.
     """
     while True:
-        by_scope = defaultdict[str, list[Live]](list)
+        jobs_by_scope = defaultdict[str, list[Live]](list)
         try:
             for metadata in await _jobs(cluster, pod_workspace.SCOPE):
-                by_scope[metadata["labels"][pod_workspace.SCOPE]].append(metadata)
-            for scope_id, group in by_scope.items():
-                owner = next((item for item in group if item["name"] == pod_workspace.name(scope_id)), None)
+                jobs_by_scope[metadata["labels"][pod_workspace.SCOPE]].append(metadata)
+            for scope_id, scope_jobs in jobs_by_scope.items():
+                owner = next((job for job in scope_jobs if job["name"] == pod_workspace.name(scope_id)), None)
                 if owner is None or await _has_expired(cluster, cleaner, scope_id, owner):
-                    # The REPORTED label shows that the broker no longer needs the outcome of a step's Job.
-                    for metadata in (item for item in group if item is owner or attempt.REPORTED in item["labels"]):
-                        await cluster.delete_job(metadata, "Background")
+                    for job in scope_jobs:
+                        # A step's Job must stay until its outcome has been reported to the broker.
+                        if job is owner or attempt.REPORTED in job["labels"]:
+                            await cluster.delete_job(job, "Background")
         except (KubeError, errors.AnvilError) as error:
             _log.warning("sweep_failed", error=str(error))
         await cluster.clock.sleep(cleanup.SWEEP_S)
 
 
 async def _has_expired(cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str, owner: Live) -> bool:
-    """Return whether a workspace can be deleted, and keep the labels of the Job that owns its claim up to date.
+    """Return whether a workspace can be deleted, and update the labels of its claim's owner Job.
 
-    A workspace expires when its run completes or is deleted, or `keep_s` after the run fails or is cancelled.
-    `scope_id` is the run's job ID in the broker. `owner` is the metadata of the Job that owns the claim.
+    A workspace expires when its run completes or is deleted, or KEEP_FAILED seconds after the run
+    fails or is cancelled. It is kept if the runner has no permission to read the run.
+
+    Args:
+        scope_id: The run's job ID in the broker.
+        owner: The metadata of the Job that owns the claim.
     """
     labels = owner["labels"]
     now_ms = cluster.clock.wall_ms()
     keep = labels.get(render.KEEP_FAILED, "")
     missing_since = labels.get(render.MISSING_SINCE, "")
-    keep_s = int(keep) if keep.isdecimal() else 86_400
+    keep_s = int(keep) if keep.isdecimal() else _DEFAULT_KEEP_FAILED_S
     try:
-        node = await cleaner.fetch(scope_id)
+        run = await cleaner.fetch(scope_id)
     except (errors.NotFound, errors.InvalidArgument):
-        # STORE_ID identifies the broker's database. Unless that has changed, a missing run was deleted for good.
-        if labels.get(attempt.STORE_ID) in (None, (await cleaner.store_labels()).get(attempt.STORE_ID)):
-            return True
-        # The broker may have started on the wrong volume, in which case the flow can return. Keep the claim for
-        # `keep_s` from the time that the run was first missed.
+        # A store ID identifies the broker's database. A broker before 0.4 has none.
+        original_store_id = labels.get(attempt.STORE_ID)
+        current_store_id = (await cleaner.store_labels()).get(attempt.STORE_ID)
+        if original_store_id is None or original_store_id == current_store_id:
+            return True  # The run was deleted.
+        # The broker has another database, perhaps by mistake, so the run may come back. Keep the
+        # claim for `keep_s` from the time that the run was first found missing.
         if missing_since.isdecimal():
             return int(missing_since) + keep_s * 1_000 <= now_ms
         await cluster.patch_job(owner["name"], {render.MISSING_SINCE: str(now_ms)})
@@ -375,12 +403,12 @@ async def _has_expired(cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str
     except errors.PermissionDenied as error:
         _log.warning("job_not_readable", kubernetes_job=owner["name"], error=str(error))
         return False
-    if missing_since:
+    if missing_since:  # The run has come back.
         await cluster.patch_job(owner["name"], {render.MISSING_SINCE: ""})
-    if pod_workspace.has_expired(node, keep_s, now_ms):
+    if pod_workspace.has_expired(run, keep_s, now_ms):
         return True
-    # The label lets a quota error name the claims that only finished runs are keeping.
-    kept = "true" if node.finished_at_ms else ""
+    # Mark the owner of a finished run as KEPT, so that a quota error can suggest deleting it.
+    kept = "true" if run.finished_at_ms else ""
     if kept != labels.get(render.KEPT, ""):
         await cluster.patch_job(owner["name"], {render.KEPT: kept})
     return False

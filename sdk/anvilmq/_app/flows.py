@@ -304,8 +304,13 @@ class FlowCalls(AppConnection):
         at: date | None,
         time_zone: str,
     ) -> Routine[FlowHandle[Any]]:
-        """Run a template inside the enqueue middleware. The async and the blocking method both drive this generator."""
-        # The broker builds the jobs, so the middleware sees no job specs. It can add headers, and gets the root's ID.
+        """Run a template inside the enqueue middleware, and return the flow's handle.
+
+        The async and the blocking method share this generator. It yields the pending broker call,
+        and they wait for it in their own way and send back its result.
+        """
+        # The broker builds the jobs, so there are no specs to show to the middleware. Through
+        # `call`, the middleware can add headers and read the ID of the flow's root job.
         with enqueuing(self.middleware, "run_template", specs=()) as (call, _):
             headers = {**call.headers, **(headers or {})}
             root, existing = yield self.client.run(

@@ -113,7 +113,8 @@ async def run_template(
 ) -> tuple[types_pb2.Job, bool]:
     """Run a template. Return the root job and whether the flow already existed.
 
-    `run_key` is an idempotency key. If it is None, a random one is sent, so that a resend cannot start a second flow.
+    `run_key` is an idempotency key. If it is None, a random one is sent, so that a resend cannot
+    start a second flow. `at` is the date or time that the run is for, and defaults to now.
     """
     check_run_key(run_key)
     request = templates.RunFlowTemplateRequest(

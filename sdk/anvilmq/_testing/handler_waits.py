@@ -58,12 +58,14 @@ def _frames(attempt: Attempt) -> list[FrameType]:
 
 
 def _depends_on_test(attempt: Attempt) -> bool:
-    """Return whether an async handler is unlikely to continue until the test acts, so waiting for it is pointless.
+    """Return whether an async handler is unlikely to continue until the test acts.
 
-    That is the case while it awaits the test's clock or broker, a long real sleep, or its own asyncio event or queue.
+    That is the case while it awaits the test's clock or broker, or its own asyncio event or queue.
+    A long real sleep counts too, because it would outlast the time that the clock waits.
     """
     if attempt.replay is not None and attempt.replay.is_deciding:
-        # The SDK is briefly delaying part of a durable handler during its replay, and resumes it without the test.
+        # A durable handler is being replayed from its saved steps. The SDK has paused one of its
+        # tasks to keep them in order, and resumes it without the test.
         return False
     if waits_for_clock(attempt):
         return True

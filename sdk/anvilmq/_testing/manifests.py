@@ -31,7 +31,7 @@ class StubbedManifests(Listener):
     """
 
     def __init__(self, paths: Paths) -> None:
-        """Load the manifests, list all their steps and their pod and HTTP handlers, and check that the pods render."""
+        """Load the manifests, check that their pods render, and give stubbed jobs long leases."""
         listed = [paths] if isinstance(paths, str | os.PathLike) else paths
         self.runner_app = Anvil()
         self._bundle = bundle.load(map(Path, listed))
@@ -42,9 +42,10 @@ class StubbedManifests(Listener):
         for defined in self._handlers.values():
             preflight.check_renders(defined)
         for job in self._bundle.jobs():
-            if "queue" not in job:
-                # This job is a pod or an HTTP request, so a stub runs it, possibly for hours of simulated time.
-                # Simulating each renewal of its lease takes real time, so a long lease keeps the test fast.
+            is_pod_or_http = "queue" not in job
+            if is_pod_or_http:
+                # A stub runs this job, possibly for hours of simulated time. The worker renews the
+                # lease throughout, and each renewal costs real time, so a long lease is faster.
                 job["leaseSeconds"] = 3_600
 
     async def apply(self, admin: Admin) -> None:
@@ -54,15 +55,17 @@ class StubbedManifests(Listener):
             await applying.apply_scheduler(admin, scheduler, is_suspended=False)
 
     def route(self, app: Anvil, clock: Clock) -> Anvil:
-        """Divide the steps between `runner_app` and the tested app, and return the app that the test's worker must run.
+        """Divide the steps between the two apps, and return the app for the test's worker.
 
-        The returned app is a copy of the tested one, in which stubs take the place of the handlers that they match.
+        `runner_app` gets the pod and HTTP steps, and the steps on queues that the tested `app` does
+        not serve. The rest go to the returned copy of `app`, in which stubs replace the handlers
+        that they match.
         """
         runner = Runner(self.runner_app, self._bundle, self._stubs, clock, listener=self, is_test=True)
-        # A step's target is the queue and name of its job, or None if it has no job, as with an approval.
-        # A job that has no pod or HTTP handler is meant for a Python worker.
-        worker_steps = [step for step in self._steps if step.target and step.target not in self._handlers]
-        routing.define_handlers(self.runner_app, runner, routing.runner_jobs(self._handlers, worker_steps, app))
+        # A target is the queue and name of a step's job. An approval, for example, has none.
+        python_steps = [step for step in self._steps if step.target and step.target not in self._handlers]
+        runner_jobs = routing.runner_jobs(self._handlers, python_steps, app)
+        routing.define_handlers(self.runner_app, runner, runner_jobs)
         return routing.with_stubs(app, runner, self._steps, self._stubs)
 
     async def start_worker(self, observer: Observer) -> Worker | None:

@@ -116,8 +116,9 @@ def of_message(message: Message) -> dict[str, str]:
     needed = _of_parameter_fields(message) if isinstance(message, FlowTemplate) else {}
     for field, value in message.ListFields():
         feature = FEATURE_OF_FIELD.get(field.full_name)
-        # A queue setting that is explicitly 0 or false needs no feature, because an older broker has it off anyway.
-        if feature and (value or "QueueConfig" not in field.full_name):
+        # A queue setting of 0 or false needs no feature, because an older broker has it off anyway.
+        is_disabled_queue_setting = feature and not value and "QueueConfig" in field.full_name
+        if feature and not is_disabled_queue_setting:
             description = _DESCRIPTIONS.get(field.full_name) or _DESCRIPTIONS.get(field.name, field.name)
             needed[description] = feature
         if isinstance(value, Message):

@@ -141,9 +141,12 @@ class Session:
     # Thread-safe methods
 
     def end(self, attempt: Attempt, ending: AttemptResult) -> None:
-        """Queue an attempt's outcome for the next `schedule_flush`. It is dropped if the lease has been lost."""
+        """Queue an attempt's outcome for the I/O loop, which drops it if the lease has been lost.
+
+        Outcomes are normally sent in batches. One is urgent, and does not wait for a batch, if the
+        handler raised, the job will run again, or its group or flow may have jobs waiting for it.
+        """
         self._inbox.append((attempt, ending))
-        # Other jobs may be waiting for a member of a group or flow.
         if ending.error is not None or not ending.is_final or attempt.delivery.group_id or attempt.delivery.flow_id:
             self._has_urgent_outcome = True
 
@@ -410,7 +413,8 @@ class Session:
             self._settle_later(pending, error.retry_after_ms / 1000)
             return
         if pending.settlement.timed_out:
-            # This was only a report that a timed-out handler has ended. The broker acts on it, but always rejects it.
+            # This was no outcome, but a report that a timed-out handler has ended. Its lease was
+            # already over, so the rejection is expected. The broker still acts on the report.
             self._timed_out_leases.pop(pending.lease.token, None)
         elif error.reason == errors.LeaseLost.reason:
             self._record_lost(pending.lease)
@@ -420,7 +424,8 @@ class Session:
                 extra={"job_id": pending.lease.job_id},
             )
         elif replacement := self._listener.on_settlement_rejected(pending, error):
-            self._buffer.settle(PendingSettlement(pending.lease, *replacement))
+            settlement, size = replacement
+            self._buffer.settle(PendingSettlement(pending.lease, settlement, size))
             self.wake()
             return
         self.leases.drop(pending.lease.token)
@@ -456,9 +461,11 @@ class Session:
             self._buffer.steps.fail(errors.LeaseLost(), lease.token)
             if cause is Cause.LEASE_LOST:
                 self._record_lost(lease)
-        if cause is Cause.ATTEMPT_TIMEOUT and lease.owner.delivery.flow_id and "stopped_handlers" in self.features:
-            # A timed-out handler may still be running, so its flow still counts against the flow concurrency limit.
-            # Keep the lease for `_report_stopped`, which tells a broker with this feature when the handler has ended.
+        is_flow_step = bool(lease.owner.delivery.flow_id)
+        if cause is Cause.ATTEMPT_TIMEOUT and is_flow_step and "stopped_handlers" in self.features:
+            # The handler may keep running after its timeout. A broker with this feature counts the
+            # flow against its concurrency limit until `_report_stopped` says that the handler has
+            # ended, and that report needs the lease.
             self._timed_out_leases[lease.token] = lease
         self._listener.on_interrupt(lease.owner, cause, text)
 
@@ -481,11 +488,12 @@ class Session:
         self.wake()
 
     def _drain_inbox(self) -> None:
-        """Empty the inbox, through which other threads pass callbacks and (attempt, result) pairs to the I/O loop.
+        """Process the callbacks and (attempt, result) pairs that other threads have queued.
 
-        Each callback is run, and each result's settlement (its ack or nack) is added to the send buffer.
+        Each callback is run. Each result's settlement (its ack or nack) is added to the send
+        buffer, unless the lease has ended, as after a timeout, or already has a settlement.
         """
-        self._has_urgent_outcome = False
+        self._has_urgent_outcome = False  # Every queued outcome is handled below.
         inbox = self._inbox
         mark_settling = self.leases.settle  # Returns None if the lease is gone or is already settling.
         buffer_settlement = self._buffer.settle
@@ -499,18 +507,20 @@ class Session:
             if settlement is not None and (lease := mark_settling(attempt.token)) is not None:
                 buffer_settlement(PendingSettlement(lease, settlement, ending.size))
             elif self._timed_out_leases and attempt.finished:
-                # There is no outcome to send, but the broker may be waiting for a timed-out handler to end.
+                # If this attempt timed out, the broker is waiting to hear that its handler ended.
                 self._report_stopped(attempt)
 
     def _report_stopped(self, attempt: Attempt) -> None:
         """If this attempt had timed out, tell the broker once that its handler has now ended.
 
-        The broker waits for this before the flow stops counting against its concurrency limit (rule 9.14). The protocol
-        encodes the report as a release of the lease with `timed_out` set.
+        Until then, the broker counts the job's flow as running, for the limit on concurrent flows
+        (rule 9.14). The report is encoded as a release of the lease with `timed_out` set.
         """
         lease = self._timed_out_leases.get(attempt.token)
-        if lease is None or lease.settling:
+        if lease is None:
             return
+        if lease.settling:
+            return  # The report has already been queued.
         lease.settling = True
         report = wire.Settlement(
             job_id=lease.job_id, lease_token=lease.token, outcome=wire.SETTLE_OUTCOME_RELEASE, timed_out=True

@@ -16,9 +16,10 @@ from anvilmq_proto.v1.scheduler_service_pb2 import UpsertSchedulerRequest
 
 
 async def apply_definitions(admin: Admin, bundle: Bundle, only: Resource | None = None) -> None:
-    """Store all the queues and templates in the broker. Raises ManifestError.
+    """Store the queues and templates in the broker. Raises ManifestError.
 
-    If `only` is set, the templates are limited to the one that this resource runs and those nested in it.
+    If `only` is set, just the template that this resource runs, if any, and those nested in it are
+    stored. All the queues are stored in either case.
     """
     templates = bundle.of(FLOW_TEMPLATE)
     if only is not None:
@@ -28,7 +29,7 @@ async def apply_definitions(admin: Admin, bundle: Bundle, only: Resource | None 
         with blamed_on(queue):
             await admin.apply_queue(definitions.queue(queue.name, queue.spec))
     # Store each nested template before the templates that run it.
-    for template in _inner_first(bundle, templates, ordered={}):
+    for template in _inner_first(bundle, templates):
         request = UpsertFlowTemplateRequest(template=definitions.template(template.name, template.spec))
         with blamed_on(template):
             await admin.upsert_flow_template(request)
@@ -61,15 +62,22 @@ async def start_run(admin: Admin, run: Resource, *, run_key: str) -> str:
         return (await admin.run_flow_template(request)).flow_id
 
 
-def _inner_first(bundle: Bundle, templates: Sequence[Resource], ordered: dict[str, Resource]) -> list[Resource]:
-    """Return the templates and those nested in them, each after the templates that its steps run.
+def _inner_first(bundle: Bundle, templates: Sequence[Resource]) -> list[Resource]:
+    """Return the templates and all those nested in them, with inner ones before outer ones.
 
-    `ordered` collects the result by name during the recursion, so it starts empty. The templates must not form a cycle.
+    Each is listed once. The templates must not form a cycle.
     """
+    ordered: dict[str, Resource] = {}
+
+    def visit(template: Resource) -> None:
+        if template.name in ordered:
+            return
+        for nested in list(steps.nested_templates(bundle, template)):
+            visit(nested)
+        ordered[template.name] = template
+
     for template in templates:
-        if template.name not in ordered:
-            _inner_first(bundle, list(steps.nested_templates(bundle, template)), ordered)
-            ordered[template.name] = template
+        visit(template)
     return list(ordered.values())
 
 

@@ -200,8 +200,9 @@ def _spec(document: Mapping[str, Any], name: str) -> dict[str, Any]:
             validation.check_template(resources.parse(spec, specs.TemplateSpec))
         elif kind == JOB_SCHEDULER:
             validation.check_scheduler(resources.parse(spec, specs.SchedulerSpec))
-        for problem in pod_checks.problems(kind, spec):
-            raise ManifestError(problem)
+        first_problem = next(pod_checks.problems(kind, spec), None)
+        if first_problem is not None:
+            raise ManifestError(first_problem)
         for field, job in pod_checks.jobs(kind, spec):
             _check_request(job.get("http"), f"{field}.http")
     except ManifestError as error:

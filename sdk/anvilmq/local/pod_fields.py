@@ -65,8 +65,9 @@ def _walk(value: Any, schema_path: str, path: str) -> Iterator[Unapplied]:
     """Yield the ignored and the refused fields at any depth inside a value.
 
     Args:
-        schema_path: The value's location without indexes, such as `spec.volumes[]`. APPLIED and IGNORED map it to the
-            space-separated names of the fields that a local run supports and ignores there.
+        schema_path: The value's location without indexes, such as `spec.volumes[]`. It is the key
+            of the tables APPLIED and IGNORED, whose values are space-separated field names. A field
+            in neither is refused, unless its value has no effect or APPLIED lacks the key.
         path: The value's location for messages, such as `spec.volumes[cache]`.
     """
     if schema_path in _CONTAINERS:
@@ -81,6 +82,7 @@ def _walk(value: Any, schema_path: str, path: str) -> Iterator[Unapplied]:
             if supports_every_field or field in APPLIED[schema_path].split():
                 yield from _walk(item, f"{schema_path}.{field}", f"{path}.{field}")
             elif field in IGNORED.get(schema_path, "").split():
+                # A bare resource name, such as `cpu`, would not show that a limit is meant.
                 name = f"limits.{field}" if schema_path.endswith("limits") else field
                 yield Unapplied(f"{path}.{field}", name, is_refused=False)
             elif not _is_harmless(schema_path, field, item):

@@ -113,12 +113,14 @@ class PodOutput:
         log = self.logs[container]
         results.warn_of_killed_processes(pod, self.notes)
         try:
-            if source not in results.FROM_LOG:
+            reads_termination_message = source not in results.FROM_LOG
+            if reads_termination_message:
                 return results.from_message(self._job, pod, container, source)
             if log.last_line is None:
                 raise results.empty_log(pod["metadata"]["name"])
             line = log.last_line.removesuffix(b"\r")
-            # The length of the earlier lines shows whether a cluster's runtime could have split this one.
+            # A cluster's runtime splits very long lines, so after one the last line may be only a
+            # fragment. Pass the longest earlier length to reject the same results as a cluster.
             return results.from_last_line(self.notes, pod, line, log.longest_earlier, source)
         except results.Unusable as error:
             return output.unavailable(self._job, str(error))

@@ -62,7 +62,8 @@ def runner_jobs(
 def check_shared_handlers(app: Anvil, steps: Sequence[Step], stubs: Stubs) -> None:
     """Raise ValueError if only some of the jobs of one Python handler have a stub.
 
-    Stubbing any of them replaces the handler for its whole queue and job name, so nothing could run the others.
+    Several steps, or the items of a loop, can have the same target, which is a queue and job name.
+    A stub for any of them replaces the target's handler, so nothing could run the others.
     """
     stubbed_targets = {step.target for step in steps if step.target and stubs.matches_any_job(step)}
     for step in steps:
@@ -103,13 +104,15 @@ class _StubbedRegistry(Registry):
     def find(self, queue: str, name: str) -> JobDef[Any, Any] | None:
         """Return the definition that runs the jobs with this queue and name, which is normally the app's own.
 
-        A step of the manifests gets a definition that runs its stub instead, if it is stubbed or the app has none.
+        For a step of the manifests, the definition runs a stub instead if one matches the step, or
+        if the app has no handler. Such a job fails if no stub matches it by the time it runs.
         """
         own = self._app.registry.find(queue, name)
         steps = [step for step in self._steps if step.target == (queue, name)]
         if not steps:
             return own
-        if own is not None and not any(self._stubs.matches_any_job(step) for step in steps):
+        needs_stub = own is None or any(self._stubs.matches_any_job(step) for step in steps)
+        if not needs_stub:
             return own
         run_stub = _handler(self._runner, defined=None)
         return JobDef(self._app, queue, name, defaults={}, fn=run_stub, no_retry_on=())

@@ -130,16 +130,19 @@ class Runner:
         self._is_test = is_test
 
     async def run(self, defined: DefinedHandler | None, job: Job, payload: bytes) -> object:
-        """Run one attempt of a job, and return its result. A failure is reported to the listener and then raised.
+        """Run one attempt of a job, and return its result.
 
-        `defined` is the job's pod or HTTP handler. If it is None, the manifests have neither, and a stub must run the
-        job. Raises HandlerFailed.
+        `defined` is the job's pod or HTTP handler. If it is None, a stub must run the job.
+
+        A failure is reported to the listener and raised as HandlerFailed. A problem with the local
+        setup, such as a missing Secret (Unresolved), fails the whole run.
         """
         self._listener.started(job)
         nodes: Lineage = ()  # The path from the flow's root down to this job.
         if job.flow_id:
             nodes = await lineage.fetch(self._app, _read_uncached, job.flow_id, job.id)
         path, path_without_indexes = _paths(job, nodes)
+        # From here on, each line of the job's log also goes to the listener.
         job = _EchoingJob(job, functools.partial(self._listener.logged, path))
         stub = self._stubs.find(path, path_without_indexes, job.name)
         attempt = _Attempt(job, payload, path, nodes, stub)
@@ -150,7 +153,7 @@ class Runner:
                 return await self._send(attempt, defined.handler.http)
             return await self._run_pod(attempt, defined)
         except kubelet.Unresolved as error:
-            failure = self._report_mistake(RuntimeError(f"step {path} cannot run: {error}"))
+            failure = self._report_fatal(RuntimeError(f"step {path} cannot run: {error}"))
         except HandlerFailed as error:
             failure = error
         except asyncio.CancelledError:
@@ -159,7 +162,7 @@ class Runner:
         self._listener.failed(path, job, failure)
         raise failure
 
-    def _report_mistake(self, error: Exception) -> HandlerFailed:
+    def _report_fatal(self, error: Exception) -> HandlerFailed:
         """Tell the listener of a mistake in the stubs or the manifests, and return the error for the caller to raise.
 
         That error is a HandlerRemoved, because this kind of failure ends the run even if the step is optional.
@@ -171,7 +174,7 @@ class Runner:
         """Return the attempt's stub, or fail the whole run if it has none."""
         if attempt.stub is None:
             remedy = f"call env.stub({attempt.path!r}) before it starts" if self._is_test else "add one with --stub"
-            raise self._report_mistake(RuntimeError(f"step {attempt.path} has no stub; {remedy}"))
+            raise self._report_fatal(RuntimeError(f"step {attempt.path} has no stub; {remedy}"))
         return attempt.stub
 
     async def _call_stub(self, stub: Stub, call: StubCall, timeout_s: int | None = None) -> object:
@@ -188,7 +191,7 @@ class Runner:
         try:
             return await stub._run(call)  # noqa: SLF001 - users only read a stub
         except AssertionError as error:
-            raise self._report_mistake(error) from None
+            raise self._report_fatal(error) from None
 
     async def _run_stub(self, attempt: _Attempt, stub: Stub, call: StubCall) -> object:
         """Return a stub's result. If the stub fails, raise HandlerFailed, so that the job is retried as usual."""
@@ -212,7 +215,7 @@ class Runner:
 
         secret_url = http_steps.secret_url(request, self._bundle)
         headers = http_steps.headers(request, self._bundle)
-        # HttpHandler keeps a URL out of its error messages if it is given as a function.
+        # A secret URL is passed as a function, which HttpHandler keeps out of its error messages.
         sender = HttpHandler(
             request.url if secret_url is None else (lambda: secret_url),
             lambda: headers,
@@ -226,9 +229,10 @@ class Runner:
             return await sender.run(attempt.job, attempt.payload)
 
     async def _run_pod(self, attempt: _Attempt, defined: DefinedHandler) -> object:
-        """Render the attempt's pod, run it in containers or simulate it with a stub, and return its result.
+        """Render the attempt's pod, run it in containers or as a stub, and return its result.
 
-        The handler's deadline spans all attempts. A failure becomes permanent if no retry could start before it.
+        The handler's activeDeadlineSeconds limits all the attempts together, counted from the first
+        pod. A failure becomes permanent if the retry's backoff would end after that deadline.
         """
         job = attempt.job
         notes = Notes(job)  # Reports the attempt's progress and warnings to the broker.
@@ -241,7 +245,7 @@ class Runner:
             output = PodOutput(_render(attempt, defined, stored, notes, timeout_s), job, notes)
             volume = await self._attach_workspace(attempt, defined.handler, output.pod)
             self._listener.rendered(attempt.path, output.pod)
-            deadline.start()
+            deadline.start()  # This does nothing if the countdown was resumed.
             try:
                 if attempt.stub is not None or self._containers is None:
                     await self._simulate_pod(attempt, output, timeout_s)
@@ -251,9 +255,10 @@ class Runner:
                 raise pod_ran_out_of_time(cause="") from None
             return output.result(defined.handler)
         except HandlerFailed as error:
-            if not deadline.can_prevent_retry(error):
-                raise
-            raise deadline.final_error(error, stored.policy.backoff) from None
+            if deadline.can_prevent_retry(error):
+                # This is the same error if a retry still fits, and otherwise a permanent one.
+                raise deadline.final_error(error, stored.policy.backoff) from None
+            raise
 
     async def _attach_workspace(self, attempt: _Attempt, handler: Handler, pod: dict[str, Any]) -> Workspace | None:
         """Add the run's workspace to the pod's spec in place and return it, or return None if the handler uses none."""
@@ -290,7 +295,7 @@ class Runner:
         except StubFailed as error:
             output.simulate_failure(str(error), stub.exit_code)
         except TypeError as error:  # The stub's result does not fit the step's resultFrom format.
-            raise self._report_mistake(
+            raise self._report_fatal(
                 TypeError(f"the stub of step {attempt.path} has an unusable result: {error}")
             ) from None
 
@@ -310,13 +315,15 @@ def _paths(job: Job, nodes: Lineage) -> tuple[str, str]:
 
     `nodes` leads from the flow's root down to the job. A root, or a job outside a flow, has its name as both paths.
     """
-    keys = []
-    names = []
+    with_indexes = []
+    without_indexes = []
     for parent, node in itertools.pairwise(nodes):
-        keys.append(node.root.job.node_key)
-        if parent.root.step.kind != STEP_KIND_FOR_EACH:
-            names.append(node.root.job.node_key)
-    return ".".join(keys) or job.name, ".".join(names) or job.name
+        key = node.root.job.node_key
+        with_indexes.append(key)
+        is_loop_index = parent.root.step.kind == STEP_KIND_FOR_EACH
+        if not is_loop_index:
+            without_indexes.append(key)
+    return ".".join(with_indexes) or job.name, ".".join(without_indexes) or job.name
 
 
 def _build_stub_call(attempt: _Attempt, **fields: Any) -> StubCall:
@@ -334,8 +341,8 @@ def _render(
     attempt: _Attempt, defined: DefinedHandler, stored: types_pb2.Job, notes: Notes, timeout_s: int | None
 ) -> dict[str, Any]:
     """Render the attempt's Kubernetes Job, and return the pod that the Job controller would create from it."""
-    # Use the pool that a cluster would. `owner` is the template or scheduler that defines the handler, whose pods run
-    # in the operator's own pool. Without an owner, the defining resource is itself a WorkerPool.
+    # As in a cluster, a handler that a template or a scheduler owns runs in the operator's managed
+    # pool. Any other handler was defined by a WorkerPool, and runs in that pool.
     pool_name = MANAGED_POOL if defined.handler.owner else defined.resource.name
     pool = Pool(namespace=defined.resource.namespace or "default", name=pool_name, uid="local")
     rendered = delivery.render(

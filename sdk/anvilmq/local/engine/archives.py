@@ -48,8 +48,9 @@ class Files:
                 member.size = len(entry.content or b"")
                 member.mtime = int(time.time())  # noqa: TID251 - files always have the real time
                 writer.addfile(member, io.BytesIO(entry.content or b""))
-        # Podman stops reading at the archive's end marker, and can report a broken pipe if any padding follows it.
-        # Cut off the padding, and try again if that error still occurs.
+        # `tarfile` pads the archive after its end marker, which ends at `writer.offset`. Podman
+        # stops reading there, and can report a broken pipe if more follows. Cut off the padding,
+        # and retry if that error still occurs.
         unpadded = archive.getvalue()[: writer.offset]
         for tries_left in reversed(range(_UPLOAD_TRIES)):
             try:

@@ -10,6 +10,7 @@ from anvilmq.local.engine.images import Image
 from anvilmq.manifests import pod_checks
 from anvilmq.outcomes import HandlerFailed
 
+_ROOT_UID: Final = "0"
 _PODMAN_WRITABLE: Final = ("/tmp", "/var/tmp")  # noqa: S108 - these paths are in the container
 """Podman leaves these directories writable although the root is read-only."""
 
@@ -76,7 +77,7 @@ def build(
     # A container that joins another's network also gets its host name.
     if not network.mode.startswith("container:"):
         config["Hostname"] = name
-    # An empty list would erase the image's own entry point.
+    # Omit an empty command or args, because sending an empty list would erase the image's default.
     for field, key in (("command", "Entrypoint"), ("args", "Cmd")):
         if container.get(field):
             config[key] = [kubelet.expand(word, variables) for word in container[field]]
@@ -84,7 +85,7 @@ def build(
 
 
 def needs_writable_root(config: Fields) -> bool:
-    """Return whether the directory / needs its owner's write bit for this container to create files there.
+    """Return whether this container can create files in / only if / has its owner's write bit.
 
     The root user normally bypasses file permissions, but dropping capabilities can remove that power. The bit is of no
     use to other users, or on a read-only file system. An empty user means root.
@@ -117,6 +118,11 @@ def _memory_limit(container: Fields) -> dict[str, Any]:
     return dict.fromkeys(("Memory", "MemorySwap"), pod_checks.amount(limit))
 
 
+def _is_non_root_uid(user: str) -> bool:
+    """Return whether a user is a number other than 0. A name could be an alias of root."""
+    return user.isdecimal() and int(user) != 0
+
+
 def _user(container: Fields, security: Fields, image: Image) -> str:
     """Return the `user` or `user:group` to run as. runAsUser and runAsGroup override the image's own.
 
@@ -124,12 +130,14 @@ def _user(container: Fields, security: Fields, image: Image) -> str:
     """
     image_user, _, _ = image.user.partition(":")
     user = str(security.get("runAsUser", image_user))
-    if security.get("runAsNonRoot") and not (user.isdecimal() and int(user)):
+    if security.get("runAsNonRoot") and not _is_non_root_uid(user):
         problem = "it would run as root" if user in ("", "0") else f"its image's user {user!r} is not a number"
         raise HandlerFailed(
             f"container {container['name']} cannot start, because it has runAsNonRoot and {problem}; "
             "set securityContext.runAsUser"
         )
     if "runAsGroup" in security:
-        return f"{user or 0}:{security['runAsGroup']}"
-    return user if "runAsUser" in security else image.user
+        return f"{user or _ROOT_UID}:{security['runAsGroup']}"
+    if "runAsUser" in security:
+        return user
+    return image.user  # Unlike `user`, this includes the image's group, if it has one.

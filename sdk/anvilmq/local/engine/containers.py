@@ -81,11 +81,12 @@ class Container:
             return {"ExitCode": START_ERROR_CODE}
         assert self._copying_output is not None
         api = self._engine.api
-        # Watch for the end of the output first, because Podman's own wait call notices an exit much later.
+        # An exit normally ends the output, which `_poll_state` waits for, up to a short interval.
+        # That is preferred to `api.wait`, which on Podman notices an exit much later.
         state = await self._poll_state()
         while state.get("Running"):
             if self._copying_output.done():
-                # The output ended early, so only the engine can report the exit.
+                # The output has ended before the container, so it can no longer signal the exit.
                 await self._engine.call_long_running(lambda: api.wait(self.id))
             state = await self._poll_state()
         await asyncio.wait([self._copying_output], timeout=_LOG_DRAIN_S)

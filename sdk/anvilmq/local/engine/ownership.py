@@ -49,8 +49,8 @@ async def owning(engine: Engine) -> AsyncIterator[Owner]:
     path = directory / f"{owner.id}.lock"
     with path.open("x") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
-        # Record which engine has the objects, because other commands clean up only files that name their own engine.
-        # Write only after locking, so that they never see such a file unlocked and take this command for dead.
+        # Other commands treat an unlocked file that names their engine as a dead command's, and
+        # remove its objects. The name must therefore be written only after the lock is held.
         file.write(engine.identity)
         file.flush()
         try:
@@ -69,7 +69,8 @@ async def _remove_leftovers(engine: Engine, directory: Path) -> None:
             if file.read() != engine.identity:
                 continue  # The file is for another engine, or its command has only just created it.
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            # If the file is gone, its owner has just ended normally, and any volume that it kept must stay.
+            # The lock is free, so the owner has ended. If it ended normally since the file was
+            # opened, it deleted the file, and the volumes that it chose to keep must stay.
             if path.exists():
                 await _remove_objects(engine, owner_id=path.stem, kept_volumes=())
                 path.unlink()
@@ -80,8 +81,9 @@ async def _remove_objects(engine: Engine, owner_id: str, kept_volumes: Collectio
     selector = {"label": f"{LABEL}={owner_id}"}
     containers = await engine.call(engine.api.containers, all=True, filters=selector)
     # Podman refuses to remove a sidecar before the containers that share its network.
-    for is_sidecar in (False, True):
-        batch = [one for one in containers if (SIDECAR_LABEL in one["Labels"]) == is_sidecar]
+    sidecars = [one for one in containers if SIDECAR_LABEL in one["Labels"]]
+    others = [one for one in containers if SIDECAR_LABEL not in one["Labels"]]
+    for batch in (others, sidecars):
         await asyncio.gather(*(remove_container(engine, one["Id"]) for one in batch))
     for volume in (await engine.call(engine.api.volumes, filters=selector))["Volumes"] or ():
         if volume["Name"] not in kept_volumes:

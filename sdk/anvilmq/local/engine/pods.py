@@ -156,7 +156,7 @@ class _Pod:
         self._pod = output.pod
         self._name = name
         self._created_names: list[str] = []
-        self._started: list[Container] = []
+        self._running: list[Container] = []
         self._sidecar_exits: dict[asyncio.Task[Fields], str] = {}
         self._first_sidecar: Container | None = None
 
@@ -178,7 +178,7 @@ class _Pod:
                 await self._await_sidecar(container, started)
                 continue
             state = await self._unless_sidecar_exits(started.wait())
-            self._forget(started)
+            self._mark_exited(started)
             await self._record_end(container, started, state, pod_volumes)
             if state["ExitCode"]:
                 return
@@ -235,9 +235,9 @@ class _Pod:
     async def _start(self, container: Fields, image: Image, pod_volumes: PodVolumes) -> Container:
         """Create and start one container of the pod.
 
-        Each subPath is checked not to be a symbolic link, which could expose files on the engine's machine. A running
-        container could replace it with one after that check, so all that can write to its volume are paused until this
-        one has started.
+        Mounting a subPath that is a symbolic link could expose files on the engine's machine, so
+        `pod_volumes.mounts` rejects links. A running container could create one between that check
+        and the start, so those that can write to the same volumes are paused in the meantime.
         """
         node = self._node
         variables = kubelet.variables(self._pod, container, node.bundle)
@@ -258,7 +258,7 @@ class _Pod:
                     await Files(self._engine, container_id).upload("/", {".": Entry(0o755)})
                 writes_to = pod_volumes.writable_sources(container)
                 started = Container(self._engine, container_id, writes_to)
-                self._started.append(started)
+                self._running.append(started)
                 node.running.add(started)
                 await started.start(self._output.logs[container["name"]])
         return started
@@ -287,14 +287,18 @@ class _Pod:
             await self._unless_sidecar_exits(_probe_until_ready(container, started))
 
     async def _unless_sidecar_exits(self, work: Coroutine[Any, Any, Any]) -> Any:
-        """Await `work` and return its result. If a sidecar exits first, cancel it and raise HandlerFailed."""
+        """Await `work` and return its result.
+
+        If a sidecar exits first, `work` is cancelled and HandlerFailed is raised.
+        """
         task = asyncio.create_task(work)
         try:
             done, _ = await asyncio.wait([task, *self._sidecar_exits], return_when=asyncio.FIRST_COMPLETED)
             if task in done:
                 return task.result()
-            sidecar = done.pop()
-            problem = f"sidecar {self._sidecar_exits[sidecar]} exited with code {sidecar.result()['ExitCode']}"
+            exit_task = done.pop()
+            sidecar_name = self._sidecar_exits[exit_task]
+            problem = f"sidecar {sidecar_name} exited with code {exit_task.result()['ExitCode']}"
             raise HandlerFailed(f"{problem}; a cluster would restart it, but a local run cannot")
         finally:
             task.cancel()
@@ -312,9 +316,9 @@ class _Pod:
             message = log.tail
         self._output.terminated(name, state["ExitCode"], message, "OOMKilled" if state.get("OOMKilled") else "")
 
-    def _forget(self, container: Container) -> None:
+    def _mark_exited(self, container: Container) -> None:
         """Stop tracking a container that is no longer running."""
-        self._started.remove(container)
+        self._running.remove(container)
         self._node.running.discard(container)
 
     async def stop(self) -> None:
@@ -324,28 +328,29 @@ class _Pod:
             task.cancel()
         loop = asyncio.get_running_loop()
         ends_at = loop.time() + self._pod["spec"].get("terminationGracePeriodSeconds", _DEFAULT_GRACE_S)
-        for container in reversed(self._started.copy()):
-            # A start that was in progress must not take effect after the stop.
+        for container in reversed(self._running.copy()):
+            # A cancelled call may still be starting the container, so let it finish first.
             await self._engine.wait_for_pending_calls()
             await container.stop(max(0, round(ends_at - loop.time())))
-            self._forget(container)
+            self._mark_exited(container)
         for log in self._output.logs.values():
             log.finish()
 
     async def remove(self) -> None:
-        """Remove the containers and the volume. Whatever fails here is removed when the command ends."""
+        """Remove the containers and the volume. Leftovers are removed when the command ends."""
         with contextlib.suppress(*connection.ERRORS):
+            # A cancelled call may still be creating a container, so let it finish first.
             await self._engine.wait_for_pending_calls()
             for name in reversed(self._created_names):
-                await ownership.remove_container(self._engine, name, may_be_running=bool(self._started))
+                await ownership.remove_container(self._engine, name, may_be_running=bool(self._running))
             await ownership.remove_volume(self._engine, self._name)
-        self._node.running.difference_update(self._started)
+        self._node.running.difference_update(self._running)
 
 
 async def _probe_until_ready(container: Fields, started: Container) -> None:
     """Repeat a sidecar's startup probe until it passes. Raises HandlerFailed once the kubelet would give up."""
     probe = container["startupProbe"]
-    # An exec probe has no port. The port is then 0, as it is for an unknown port name, on which nothing listens.
+    # An exec probe ignores the port. An unknown port name becomes 0, so its probe never passes.
     port = probe.get("tcpSocket", {}).get("port", 0)
     if isinstance(port, str):
         named = {one.get("name"): one.get("containerPort") for one in container.get("ports", ())}
@@ -354,7 +359,7 @@ async def _probe_until_ready(container: Fields, started: Container) -> None:
     loop = asyncio.get_running_loop()
     limit_s = probe.get("periodSeconds", 10) * probe.get("failureThreshold", 3)
     give_up_at = loop.time() + limit_s
-    # Probing more often than the kubelet only shortens the wait.
+    # Allow as much time as the kubelet would, but probe more often to notice readiness sooner.
     while not await started.passes(probe, port):
         if loop.time() > give_up_at:
             problem = f"sidecar {container['name']} did not pass its startup probe within {limit_s} seconds"
