@@ -69,7 +69,8 @@ def test_cleaning_is_suggested_only_while_the_disk_has_room_for_it(
 
     monkeypatch.setattr(Admin, "get_storage_info", storage_info)
     (finding,) = (check for check in shell.run("doctor -o json").json["checks"] if check["check"] == "storage")
-    assert (finding["status"], "queue clean" in finding["remedy"]) == (status, suggests_cleaning)
+    assert finding["status"] == status
+    assert ("queue clean" in finding["remedy"]) == suggests_cleaning
 
 
 def test_writes_that_a_damaged_log_lost_are_reported(shell, broker, monkeypatch):

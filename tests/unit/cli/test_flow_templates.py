@@ -140,7 +140,8 @@ def test_lint_compares_the_workspaces_of_the_templates_that_it_is_given(shell, w
     inner = f"name: inner\nworkspace: {workspace}\nsteps: [{{name: a, job: {{queue: q, name: n}}}}]"
     outer = "name: outer\nsteps: [{name: each, forEach: [1, 2], template: {name: inner}}]"
     result = shell.run("flow", "template", "lint", "-", stdin=f"{inner}\n---\n{outer}")
-    assert (result.code, "warning" in result.out) == (code, "warning" in text)
+    assert result.code == code
+    assert ("warning" in result.out) == ("warning" in text)
     assert text in result.out + result.err
 
 

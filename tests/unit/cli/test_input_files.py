@@ -173,7 +173,9 @@ def test_broker_errors_use_the_field_names_in_the_file(shell, command, text, fie
 )
 def test_lint_checks_cron_expressions_offline(shell, expression, code, warns):
     result = shell.run("schedule lint -", stdin=SCHEDULE.replace("@daily", expression))
-    assert (result.code, "warning" in result.out, shell.connections) == (code, warns, [])
+    assert result.code == code
+    assert ("warning" in result.out) == warns
+    assert shell.connections == []
 
 
 def test_apply_warns_about_a_misleading_expression(shell):

@@ -320,4 +320,6 @@ def test_long_list_is_printed_before_its_last_page_and_reads_the_same(shell, bro
 
     broker.before("ListJobs", None, fail)
     interrupted = shell.run(f"job list --all --full -o {output}")
-    assert (interrupted.code != 0, interrupted.out != "", whole.out.startswith(interrupted.out)) == (True, True, True)
+    assert interrupted.code != 0
+    assert interrupted.out != ""
+    assert whole.out.startswith(interrupted.out)

@@ -110,7 +110,8 @@ async def test_token_is_accepted_only_from_the_trusted_proxy(site, network, stat
     async with server.serve(server.listen(port=0), site.settings, proxy=proxy) as url, http_client(url) as http:
         headers = {"authorization": "Bearer viewer-token", "x-forwarded-for": "192.0.2.1"}
         response = await http.get("/", headers=headers)
-        assert (response.status_code, "viewer (read-only)" in text_of(response)) == (status, status == 200)
+        assert response.status_code == status
+        assert ("viewer (read-only)" in text_of(response)) == (status == 200)
         assert (await http.get("/")).status_code == 303
         assert (await http.get("/", headers={"authorization": "Bearer wrong"})).status_code == (
             403 if status == 200 else 303

@@ -101,7 +101,8 @@ def test_workers_use_the_control_planes_image_and_share_its_volumes(name, variab
     assert len({node["image"] for node in nodes}) == 1
     for node in nodes:
         paths = [mount["containerPath"] for mount in node["extraMounts"]]
-        assert (paths.count("/var/e2e-volumes"), "/audit" in paths) == (min(workers, 1), node is nodes[0])
+        assert paths.count("/var/e2e-volumes") == min(workers, 1)
+        assert ("/audit" in paths) == (node is nodes[0])
 
 
 def test_running_cluster_with_another_number_of_workers_is_refused(monkeypatch, tmp_path):

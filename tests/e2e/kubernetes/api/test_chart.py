@@ -157,7 +157,8 @@ def test_disabling_worker_pools_removes_their_crd_and_permissions() -> None:
 )
 def test_inline_handlers_are_on_by_default_only_with_their_policy(flags, has_policy, is_enabled) -> None:
     text = chart.render(*flags)
-    assert ("kind: ValidatingAdmissionPolicyBinding" in text, "--inline-handlers=1" in text) == (has_policy, is_enabled)
+    assert ("kind: ValidatingAdmissionPolicyBinding" in text) == has_policy
+    assert ("--inline-handlers=1" in text) == is_enabled
 
 
 def test_view_and_edit_roles_include_the_custom_resources() -> None:

@@ -137,7 +137,9 @@ async def test_sentry_receives_each_permanent_failure_once_in_its_own_scope(shop
     assert first["transaction"] == "charge"
     assert first["contexts"]["anvilmq"]["attempt"] == 2
     assert first["exception"]["values"][-1]["stacktrace"]["frames"][-1]["function"] == "charge"
-    assert ("user" in second, "plan" in second["tags"], "ada" in json.dumps(second["breadcrumbs"])) == (False,) * 3
+    assert "user" not in second
+    assert "plan" not in second["tags"]
+    assert "ada" not in json.dumps(second["breadcrumbs"])
     assert first["contexts"]["trace"]["trace_id"] != second["contexts"]["trace"]["trace_id"]
     assert logged["logentry"]["message"] == "stock is low"
     assert timed_out["exception"]["values"][-1]["type"] == "TimeoutError"
